@@ -2,6 +2,7 @@
 
 import contextlib
 import select
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -87,6 +88,21 @@ def test_any_node_kills_a_script_or_function_without_effect(nodes, numbers):
     assert [wire.read(), "killed" in error_of(wire.read()), wire.read()] == [1, True, 2]
 
 
+def test_clients_wait_for_a_script_of_three_seconds_and_the_slow_log_names_only_it(nodes, numbers):
+    wire, other_shard = Wire(nodes[0].redis_port, numbers[0]), Wire(nodes[0].redis_port, numbers[1])
+    waiting = [Wire(node.redis_port, numbers[0]) for node in nodes]
+    assert [one.ask("SLOWLOG", "RESET") for one in waiting] == [OK] * len(nodes)
+    wire.send("EVAL", LASTING, 1, "k")
+    time.sleep(0.5)
+    for one in waiting:
+        one.send("INCR", "k")
+    assert other_shard.ask("SET", "k", "v") == OK and not has_reply(wire), "the script delays no other shard"
+    assert wire.read() == 1
+    assert sorted(one.read() for one in waiting) == list(range(2, 2 + len(nodes)))
+    logged = [entry for one in waiting for entry in one.ask("SLOWLOG", "GET") if entry[2] > 1_000_000]
+    assert [entry[3][0] for entry in logged] == [b"EVAL"]
+
+
 def test_busy_shard_rejects_requests_and_foreign_kills(nodes, numbers):
     wire, tenant = Wire(nodes[0].redis_port, numbers[0]), Wire(nodes[0].redis_port, numbers[0])
     waiting = [Wire(node.redis_port, numbers[0]) for node in nodes]
@@ -100,7 +116,7 @@ def test_busy_shard_rejects_requests_and_foreign_kills(nodes, numbers):
     for other in waiting:
         other.send("SET", "late", "v")
     for other in waiting:
-        assert "busy with a long script or command; nothing was done" in error_of(other.read())
+        assert error_of(other.read()).startswith("BUSY the shard is busy with a long script")
     assert error_of(tenant.ask("SCRIPT", "KILL")).startswith("NOTBUSY")
     assert error_of(waiting[1].ask("FUNCTION", "KILL")).startswith("NOTBUSY")
     assert not has_reply(wire)
@@ -143,3 +159,14 @@ def test_long_script_neither_ends_its_node_nor_delays_a_stop():
         wait_until_busy(node)
         assert node.terminate() == 0
         assert "nothing was done" in error_of(wire.read())
+
+
+@pytest.mark.parametrize("kind", ["strong", "quorum"])
+def test_time_rises_from_script_to_script_and_stands_still_in_each(ring, numbers, kind):
+    script = """local first = redis.call('TIME') redis.call('INCR', KEYS[1]) local last = redis.call('TIME')
+    return {first[1] * 1000000 + first[2], last[1] * 1000000 + last[2]}"""
+    pipeline = strong.client(ring.nodes[0], numbers[1] if kind == "strong" else 0).pipeline(transaction=False)
+    for _ in range(500):
+        pipeline.eval(script, 1, "calls")
+    firsts, lasts = zip(*pipeline.execute(), strict=True)
+    assert firsts == lasts and list(firsts) == sorted(set(firsts))

@@ -105,7 +105,7 @@ def test_sleeping_shard_expires_keys_and_replaces_a_frozen_leader():
         wait_until("all replicas sleep again", is_asleep)
 
 
-def test_node_that_is_cut_from_a_leader_is_not_ready():
+def test_node_that_is_cut_from_a_leader_serves_through_a_third_one():
     with contextlib.closing(CuttableCluster(3)) as cluster:
         number = create(cluster, "strong")
         first, second, third = roles(cluster)
@@ -113,6 +113,10 @@ def test_node_that_is_cut_from_a_leader_is_not_ready():
             wait_until("it names the cause", lambda: b"cannot reach the leader" in http(second, "GET", "/readyz")[1])
             assert [is_ready(node) for node in (first, second, third)] == [True, False, True]
             assert client(third, number, host=host(third.index)).set("key", "value")
+            cut_off = client(second, number, host=host(second.index))
+            assert answered(lambda: cut_off.get("key")) == b"value"
+            assert [cut_off.incr("count") for _ in range(100)] == list(range(1, 101))
+            assert cut_off.dbsize() == 2 and set(cut_off.scan_iter()) == {b"key", b"count"}
         wait_until("it is ready again", lambda: is_ready(second))
         assert answered(lambda: client(second, number, host=host(second.index)).get("key")) == b"value"
 

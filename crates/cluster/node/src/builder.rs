@@ -196,6 +196,16 @@ impl Builder {
         self
     }
 
+    /// Lets the node run the commands that the gateways of its peers forward.
+    #[must_use]
+    pub fn commands<C: crate::Commands>(
+        mut self,
+        decode: impl Fn(&bytes::Bytes) -> Result<C, slipring_model::Error> + Send + Sync + 'static,
+    ) -> Self {
+        self.services.add_commands(decode);
+        self
+    }
+
     /// Calls `start` with the running node, before [`Builder::start`] returns. An [`Application`](crate::Application) begins there.
     #[must_use]
     pub fn on_start(mut self, start: impl FnOnce(&Node) + Send + 'static) -> Self {

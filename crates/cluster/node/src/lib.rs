@@ -22,6 +22,7 @@ mod conflicts;
 mod conversions;
 mod copied;
 mod databases;
+mod distinct_times;
 pub mod events;
 mod explain;
 mod export;
@@ -113,10 +114,11 @@ pub use slipring_repair::Wholeness;
 pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
-    Address, Arrival, BatchAnswer, Call, CallOptions, DURATION_BUCKETS, Delivery as RequestDelivery,
-    Durations, Gateway, HeldBack, Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction,
-    Turn, add_transaction, begin_sequence, commit_in_batch, duration_bucket, prefetch_window,
-    release as release_held_back, submit_to_batch,
+    Address, Arrival, Call, CallOptions, Commands, CommandsOutcome, DURATION_BUCKETS,
+    Delivery as RequestDelivery, Durations, Gateway, Mailbox, Pending, Region, Remainder,
+    Replies as CommandReplies, RequestGroup, Returned, ScanPage, Ticket, Transaction, Turn, add_commands,
+    add_transaction, begin_sequence, commit_in_batch, duration_bucket, is_busy, lend_commands,
+    prefetch_window, submit_commands, take_returned, try_take_returned,
 };
 pub use slipring_requests::{note_resolved, resolved_under};
 pub use slipring_security as security;

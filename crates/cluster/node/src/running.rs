@@ -43,6 +43,7 @@ pub(crate) struct Running {
     pub(crate) ranges: Arc<Ranges>,
     pub(crate) repair: Arc<Repair>,
     pub(crate) shards: Arc<Shards>,
+    pub(crate) distinct_times: crate::distinct_times::DistinctTimes,
     pub(crate) channels: Arc<Channels>,
     pub(crate) held: Arc<HeldPartitions>,
     pub(crate) bootstrap: Arc<Bootstrap>,

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use serde::de::DeserializeOwned;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Position};
-use slipring_requests::{Address, Arrival, CallOptions, Delivery, Requests, Services, Transaction, Turn};
+use slipring_requests::{
+    Address, Arrival, CallOptions, Commands, Delivery, Requests, Services, Transaction, Turn,
+};
 use slipring_ring::{ServiceList, ServiceVersions};
 use slipring_service::{
     Consistency, Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
@@ -128,6 +130,14 @@ impl ServiceTable {
     pub(crate) fn add_internal<S: Service>(&mut self, service: &'static S) {
         self.of_peers.add(service);
         self.note_versions::<S>();
+    }
+
+    pub(crate) fn add_commands<C: Commands>(
+        &mut self,
+        decode: impl Fn(&Bytes) -> Result<C, Error> + Send + Sync + 'static,
+    ) {
+        self.of_peers.add_commands(decode);
+        self.versions.insert(C::NAME.to_owned(), ServiceVersions { version: 0, min_version: 0 });
     }
 
     fn note_versions<S: Service>(&mut self) {

@@ -377,6 +377,7 @@ fn run(
         cluster_settings,
         former_alert: parking_lot::Mutex::default(),
         is_unconfirmed_copy: is_copy.into(),
+        distinct_times: crate::distinct_times::DistinctTimes::default(),
         has_disk_key: false.into(),
         departure: parking_lot::Mutex::default(),
         accounts: Accounts::default(),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use slipring_model::{Error, Moment, Position};
 use slipring_replica::fetched::Wanted;
 use slipring_replica::locks::Target;
-use slipring_requests::{Pipeline, Requests, ShardAddress, ShardRequest};
+use slipring_requests::{Pipeline, Requests, ShardRequest};
 
 /// A group takes no further request after so many commands.
 const COMMANDS_MAX: usize = 128;
@@ -26,8 +26,7 @@ pub(crate) struct Lane(u64, Target);
 
 /// A pipeline that begins with requests across shards.
 pub(crate) struct Member {
-    to: ShardAddress,
-    pipeline: Pipeline,
+    pipeline: Box<Pipeline>,
     /// The number of its requests that the group may run, and their commands.
     count: usize,
     commands: usize,
@@ -40,12 +39,7 @@ pub(crate) struct Group(Vec<Member>);
 
 impl Member {
     /// Also returns its lane, if it should wait for others.
-    pub(crate) fn new(
-        to: ShardAddress,
-        mut pipeline: Pipeline,
-        shards: u8,
-        now: Moment,
-    ) -> (Self, Option<Lane>) {
+    pub(crate) fn new(mut pipeline: Box<Pipeline>, shards: u8, now: Moment) -> (Self, Option<Lane>) {
         let mut lane = None;
         let (mut count, mut commands, mut is_read) = (0, 0, true);
         for request in pipeline.requests_mut() {
@@ -57,7 +51,7 @@ impl Member {
             commands += request.commands();
             is_read &= request.is_read();
         }
-        (Self { to, pipeline, count: count.max(1), commands, ran: 0, since: now }, lane.filter(|_| !is_read))
+        (Self { pipeline, count: count.max(1), commands, ran: 0, since: now }, lane.filter(|_| !is_read))
     }
 
     pub(crate) fn is_impatient(&self, now: Moment) -> bool {
@@ -91,7 +85,7 @@ impl Group {
     }
 
     pub(crate) fn pipelines(&self) -> impl Iterator<Item = &Pipeline> {
-        self.0.iter().map(|member| &member.pipeline)
+        self.0.iter().map(|member| &*member.pipeline)
     }
 
     pub(crate) fn requests(&mut self) -> impl Iterator<Item = &mut ShardRequest> {
@@ -174,7 +168,7 @@ impl Group {
             }
 
             member.pipeline.note_ran(ran);
-            member.pipeline.answer(requests, member.to, if is_shared { result.clone() } else { Ok(()) });
+            member.pipeline.answer(requests, if is_shared { result.clone() } else { Ok(()) });
         }
         (commands, left)
     }

@@ -27,7 +27,7 @@ pub(crate) struct Job {
     pub(crate) epoch: u64,
     pub(crate) doubt: Option<Doubt>,
     /// Absent for a client of this node.
-    pub(crate) peer: Option<Peer>,
+    pub(crate) peer: Option<Box<Peer>>,
     /// Present once it has waited for a transaction across shards.
     pub(crate) wait: Option<Box<LockWait>>,
     /// Whether its first request is known to need more than a moment.
@@ -43,7 +43,7 @@ pub(crate) struct LockWait {
 }
 
 pub(crate) enum Task {
-    Pipeline(Pipeline),
+    Pipeline(Box<Pipeline>),
     Admin {
         task: AdminTask,
         outcome: AdminOutcome,
@@ -223,15 +223,15 @@ impl<'s> Answers<'s> {
                 let response = response.and_then(|response| {
                     let peering = &self.host.local.peering;
                     let bytes_each = response.len() / task.attempted();
-                    check_room_for_response(peering, peer.node, bytes_each, task.is_read()).map(|()| response)
+                    check_room_for_response(peering, to.0, bytes_each, task.is_read()).map(|()| response)
                 });
                 self.tell(to, job.number, response.map_or_else(Outcome::Failed, Outcome::Done));
-                if is_done && let Task::Pipeline(pipeline) = task {
+                if is_done && let Task::Pipeline(mut pipeline) = task {
                     pipeline.publish(self.host.requests());
                 }
             }
             (None, Task::Pipeline(pipeline)) => {
-                pipeline.answer(self.host.requests(), self.shard.address(), result);
+                pipeline.answer(self.host.requests(), result);
             }
             // A client that is gone needs no answer.
             (None, Task::Admin { outcome, client, .. }) => {

@@ -71,6 +71,8 @@ pub(crate) struct Keepalive {
 /// A proposal with a long request. Its jobs are with the replica.
 pub(crate) struct LongRun {
     pub(crate) peer_jobs: Vec<PeerJob>,
+    /// The waiting jobs do not time out before this moment.
+    pub(crate) patient_until: Moment,
     /// After this moment, the replica is stuck and not busy.
     pub(crate) until: Moment,
 }

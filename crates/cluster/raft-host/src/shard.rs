@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, Moment, Room, limits};
 use slipring_raft::EntryId;
 use slipring_replica::{Proposal, View, too_late};
-use slipring_requests::{Progress, ShardRequest};
+use slipring_requests::{Progress, ShardRequest, busy};
 use slipring_service::ledger::Line;
 use slipring_tasks::lock_unless_crowded;
 use slipring_wire::OwnShard;
@@ -275,13 +275,15 @@ impl Shard {
             }
             return;
         }
-        if queues.is_in_long_run(now) {
+        if let Some(until) =
+            queues.long_run.as_ref().map(|run| run.patient_until).filter(|until| now < *until)
+        {
             for job in queues.waiting_mut() {
-                job.postpone(local, now.after(local.timeouts.request));
+                job.postpone(local, until);
             }
         }
         let (unrun, unsure) = queues.take_late(now);
-        let error = queues.end.clone().unwrap_or_else(|| Error::unavailable(late(&queues)));
+        let error = queues.end.clone().unwrap_or_else(|| late(&queues));
         self.wake(&queues);
         drop(queues);
         let mut answers = self.answers();
@@ -352,8 +354,8 @@ impl Shard {
             return None;
         }
         let revision = *self.revision.borrow();
-        let mut proposal =
-            Proposal::new(bucket, revision, local.context(&bucket.policy)).within(self.id.range());
+        let mut proposal = Proposal::new(bucket, revision, local.context(&bucket.policy));
+        proposal.confine_to(self.id.range());
         let began = local.now();
         match request
             .run((self.host.requests(), &view, bucket), &mut proposal, &|| check_moment(local, began))
@@ -400,15 +402,13 @@ fn locked_out() -> Error {
     )
 }
 
-fn late(queues: &Queues) -> &'static str {
-    match queues.leader.is_some() {
-        true if queues.long_run.is_some() => {
-            "the shard is busy with a long script or command; nothing was done: try again, or stop it with SCRIPT KILL"
-        }
+fn late(queues: &Queues) -> Error {
+    Error::unavailable(match queues.leader.is_some() {
+        true if queues.long_run.is_some() => return busy(),
         true => "the leader of the shard did not get to the request in time; nothing was done: try again",
         false => {
             "the shard has no leader that this node reaches, and needs a majority of its replicas for one; nothing was \
              done: try again, and see `slipring status` for the nodes that are away"
         }
-    }
+    })
 }

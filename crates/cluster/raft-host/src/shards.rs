@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position};
 use slipring_replica::View;
 use slipring_requests::{
-    LocalNode, Pipeline, Requests, ShardAddress, ShardLeaders, ShardRequest, ShardRouter, check_resolved,
+    LocalNode, Pipeline, Requests, ShardLeaders, ShardRequest, ShardRouter, check_resolved,
 };
 use slipring_service::keyspace::Waiter;
 use slipring_storage::{RecordSpace, Unreadable};
@@ -346,27 +346,26 @@ impl Shards {
     /// Queues a pipeline for its leader. Before that, `read_here` may answer its first requests.
     fn route(
         &self,
-        to: ShardAddress,
-        mut pipeline: Pipeline,
+        mut pipeline: Box<Pipeline>,
         read_here: impl Fn(&Shard, &mut ShardRequest) -> Option<Result<(), Error>>,
     ) {
         let buckets = self.buckets.load();
-        let to = pipeline.place(to, buckets.get(&to.bucket).map_or(to.of, |all| all.len() as u8));
-        let shard = buckets.get(&to.bucket).and_then(|all| all.get(usize::from(to.shard)));
+        let all = buckets.get(&pipeline.bucket());
+        let shard = all.and_then(|all| all.get(usize::from(pipeline.place(all.len() as u8))));
         let shard =
             match self.host.local.peering.check_undisputed().and_then(|()| shard.ok_or_else(no_bucket)) {
                 Ok(shard) => shard,
-                Err(error) => return pipeline.answer(self.host.requests(), to, Err(error)),
+                Err(error) => return pipeline.answer(self.host.requests(), Err(error)),
             };
-        let rest = pipeline.answer_first(self.host.requests(), to, |request| read_here(shard, request));
+        let rest = pipeline.answer_first(self.host.requests(), |request| read_here(shard, request));
         let Some(pipeline) = rest else { return };
         if pipeline.begins_elsewhere() {
-            return self.resume(to, pipeline);
+            return self.resume(pipeline);
         }
         if pipeline.begins_across_shards()
-            && let Some(all) = buckets.get(&to.bucket)
+            && let Some(all) = all
         {
-            return transactions::begin(Arc::clone(all), to, pipeline);
+            return transactions::begin(Arc::clone(all), pipeline);
         }
         let (deadline, epoch) = (pipeline.deadline(), pipeline.epoch());
         shard.submit(Task::Pipeline(pipeline), deadline, epoch);
@@ -374,12 +373,12 @@ impl Shards {
 }
 
 impl ShardRouter for Shards {
-    fn submit(&self, to: ShardAddress, pipeline: Pipeline) {
-        self.route(to, pipeline, Shard::read_here);
+    fn submit(&self, pipeline: Box<Pipeline>) {
+        self.route(pipeline, Shard::read_here);
     }
 
-    fn resume(&self, to: ShardAddress, pipeline: Pipeline) {
-        self.route(to, pipeline, |_, _| None);
+    fn resume(&self, pipeline: Box<Pipeline>) {
+        self.route(pipeline, |_, _| None);
     }
 }
 

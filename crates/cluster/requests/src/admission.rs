@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position, limits, record_name};
 use slipring_replica::transaction::long_subkey;
-use slipring_service::{Footprint, Query, Service};
+use slipring_service::{Access, Footprint, Query, Service};
 
 use crate::acks::{check_acks, check_majority};
 use crate::call::CallOptions;
@@ -52,14 +52,7 @@ pub(crate) fn admit<S: Service>(
         check_key(&record_name::key_of(name))?;
     }
     protocol.check_service::<S>(target.bucket)?;
-    // Most requests set no acknowledgements, so they skip this look at the layout.
-    if options.read_acks.is_some() || options.write_acks.is_some() {
-        let replicas = target.view.replicas(target.bucket.bucket.id);
-        check_acks(options, service.access(request), (replicas, target.place))?;
-        if target.bucket.shards.is_some() {
-            check_majority(options, service.access(request), target.place)?;
-        }
-    }
+    check_options(target, options, || service.access(request))?;
     if service.names_time(request) && !protocol.has_own_clock() {
         requests.local.peering.time.check_agreed()?;
     }
@@ -68,6 +61,22 @@ pub(crate) fn admit<S: Service>(
         (Footprint::Header, None) => Ok(Lookup::Header),
         (footprint, query) => check_footprint(target, protocol, footprint, query),
     }
+}
+
+/// Checks the acknowledgements that a client asks for.
+#[inline(always)]
+pub(crate) fn check_options(
+    target: Target<'_>,
+    options: &CallOptions,
+    access: impl FnOnce() -> Access,
+) -> Result<(), Error> {
+    // Most requests set none, so they skip this look at the layout.
+    if options.read_acks.is_none() && options.write_acks.is_none() {
+        return Ok(());
+    }
+    let access = access();
+    check_acks(options, access, (target.view.replicas(target.bucket.bucket.id), target.place))?;
+    if target.bucket.shards.is_some() { check_majority(options, access, target.place) } else { Ok(()) }
 }
 
 fn check_footprint(

@@ -3,7 +3,7 @@
 //! [`Committers::of`] makes that choice. Each committer collects requests until its owner starts them.
 
 pub(crate) mod quorum;
-mod raft;
+pub(crate) mod raft;
 
 use std::sync::Arc;
 

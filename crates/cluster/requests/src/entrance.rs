@@ -132,19 +132,32 @@ pub(crate) fn call_after_fence<S: Service>(
     bucket: BucketId,
     key: Bytes,
     request: S::Request,
-    mut options: CallOptions,
+    options: CallOptions,
     ttl_start_ms: Option<u64>,
 ) -> Call<S::Response> {
     // The task has no caller.
     if let Err(error) = check_caller(service, bucket, &key, &request) {
         return Call::Ready(Err(error));
     }
+    after_fence(requests, bucket, options, move |requests, bucket, options| {
+        call(requests, service, bucket, &key, request, &options, ttl_start_ms)
+    })
+}
+
+/// Starts a request once the fence of its bucket has ended.
+#[cold]
+pub(crate) fn after_fence<R: Send + Sync + 'static>(
+    requests: &Arc<Requests>,
+    bucket: BucketId,
+    mut options: CallOptions,
+    start: impl FnOnce(&Arc<Requests>, BucketId, CallOptions) -> Call<R> + Send + 'static,
+) -> Call<R> {
     let (client, answer) = oneshot::channel();
     let tasks = &requests.local.peering.tasks;
     let requests = Arc::clone(requests);
     let later = slipring_tasks::Boxed::new(with_same_lookup(async move {
         let response = match requests.pass_fence(bucket, &mut options).await {
-            Ok(bucket) => call(&requests, service, bucket, &key, request, &options, ttl_start_ms).await,
+            Ok(bucket) => start(&requests, bucket, options).await,
             Err(error) => Err(error),
         };
         // A client that is gone needs no answer.

@@ -82,6 +82,21 @@ pub(crate) fn with_service(error: Error, service: &str) -> Error {
     }
 }
 
+const BUSY: &str = "the shard is busy with a long script or command; nothing was done: try again, or stop it with SCRIPT KILL";
+
+/// The error for a request that has waited for a long script in vain.
+#[cold]
+#[must_use]
+pub fn busy() -> Error {
+    Error::unavailable(BUSY)
+}
+
+/// Whether an error is [`busy`]. It has no kind of its own, because nodes of the last release send and read it too.
+#[must_use]
+pub fn is_busy(error: &Error) -> bool {
+    error.kind == ErrorKind::Unavailable && error.message == BUSY
+}
+
 #[cold]
 pub(crate) fn outdated() -> Error {
     Error::unavailable(

@@ -16,6 +16,7 @@ mod batch;
 mod batching;
 mod call;
 mod claims;
+mod commands;
 mod commit;
 mod copies;
 mod durability;
@@ -24,7 +25,6 @@ mod execution;
 mod failure;
 mod fence;
 mod forward;
-mod held_back;
 mod hot_keys;
 mod in_flight;
 mod labels;
@@ -53,9 +53,10 @@ mod write;
 pub use batching::mailbox::{Delivery, Mailbox, Ticket};
 pub use batching::peer::PeerBatch;
 pub use call::{Call, CallOptions, Pending};
+pub use commands::{Commands, Replies, call_commands};
 pub use copies::Copies;
 pub use entrance::{Address, call};
-pub use held_back::BatchAnswer;
+pub use failure::{busy, is_busy};
 pub use hot_keys::{HOT_KEYS_WINDOW, HotKeys};
 pub use labels::{check_epoch, check_resolved, note_resolved, resolved_under};
 pub use local_node::arrival::Arrival;
@@ -64,7 +65,6 @@ pub use local_node::{LocalNode, Timeouts};
 pub use metrics::RequestMetrics;
 pub use metrics::durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
 pub use on_demand::compare::compare_here;
-pub use operation::HeldBack;
 pub use operation::events::EventSink;
 pub use operation::forwarder::{check_room_for_response, send_past_queue};
 pub use operation::services::Services;
@@ -79,9 +79,12 @@ pub use search::first_here;
 pub use slipring_clients::{ClientMemory, Held};
 pub use slipring_ring::HIDDEN_DATABASE;
 pub use stand_ins::{check_handed_off, count_held, held_by, silent_stand_ins};
-pub use transaction::Transaction;
+pub use transaction::{Transaction, add_commands};
+pub use turn::lending::{
+    CommandsOutcome, Remainder, Returned, lend_commands, take_returned, try_take_returned,
+};
 pub use turn::{
     Turn, add_transaction, begin_sequence, call_in_batch, call_shared, commit_in_batch, measured_batch,
-    prefetch_window, release, submit_to_batch,
+    prefetch_window, submit_commands,
 };
 pub use write::replicate::regroup;

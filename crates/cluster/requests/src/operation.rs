@@ -44,18 +44,10 @@ pub(crate) enum Client<C> {
 /// The response to a client, with the memory that it holds until the client takes it.
 pub(crate) type Answer<R> = (Result<R, Error>, Option<Held>);
 
-/// The requests that follow an unfinished batch in its pipeline. They never run if this is dropped.
-///
-/// A pipeline consists of operations, so only its own module can open this.
-pub struct HeldBack(pub(crate) Box<dyn Any + Send + Sync>);
-
 /// Receives the answer to one request on this node.
 pub(crate) trait Recipient<R>: Send + Sync + 'static {
     /// Takes the answer. The caller may be the task of another client or of a peer, so this must be short.
     fn receive(self, answer: Answer<R>);
-
-    /// Takes the requests that follow its unfinished batch, just before the answer. Only a batch in a turn has any.
-    fn hold_back(&mut self, _later: HeldBack) {}
 }
 
 /// The recipient of a request that has a future of its own.
@@ -72,7 +64,7 @@ impl<R: Send + 'static> Recipient<R> for Channel<R> {
 pub(crate) type Steps = smallvec::SmallVec<[Box<dyn Operation>; 1]>;
 
 /// One request, or a transaction of several.
-pub(crate) trait Operation: Send + Sync {
+pub(crate) trait Operation: Any + Send + Sync {
     /// The name of its service. A transaction has none of its own.
     fn service(&self) -> &'static str {
         ""
@@ -145,12 +137,12 @@ pub(crate) trait Operation: Send + Sync {
         Ok(0)
     }
 
-    /// See [`Service::batch_length`].
+    /// The number of its [commands](crate::Commands).
     fn batch_length(&self) -> usize {
         1
     }
 
-    /// See [`Service::execute_batch`]. Returns whether it has a response.
+    /// Runs its first commands, each with an outcome of its own. Returns whether it has a response.
     fn run_batch(&mut self, _limits: BatchLimits<'_>, _shard: &mut dyn Transactor) -> bool {
         false
     }
@@ -163,9 +155,6 @@ pub(crate) trait Operation: Send + Sync {
         false
     }
 
-    /// See [`Recipient::hold_back`].
-    fn hold_back(&mut self, _later: HeldBack) {}
-
     /// Makes its response count from the first byte, because it is one of very many.
     fn count_small_response(&mut self) {}
 
@@ -177,7 +166,7 @@ pub(crate) trait Operation: Send + Sync {
     /// Drops the response of a run that does not count.
     fn drop_response(&mut self) {}
 
-    /// The parts of its service with which such a request runs in a quorum bucket.
+    /// What its commands need to run in a quorum bucket.
     fn indexer(&self) -> Option<(Indexer, &'static dyn Rules)> {
         None
     }
@@ -187,7 +176,7 @@ pub(crate) trait Operation: Send + Sync {
         Vec::new()
     }
 
-    /// See [`Service::reach`]. A request that names its cells may use any shard.
+    /// The shards that it may use. A request that names its cells may use any shard.
     fn reach(&self) -> Reach {
         Reach::AnyShard
     }
@@ -197,12 +186,12 @@ pub(crate) trait Operation: Send + Sync {
         None
     }
 
-    /// See [`Service::is_script`].
+    /// See [`Commands::has_script`](crate::Commands::has_script).
     fn is_script(&self) -> bool {
         false
     }
 
-    /// See [`Service::set_between_runs`].
+    /// See [`Commands::set_between_runs`](crate::Commands::set_between_runs).
     fn set_between_runs(&self, _is_between_runs: bool) {}
 
     /// See [`Service::is_deletion`].
@@ -307,6 +296,12 @@ pub(crate) fn after_run(error: Error, is_read: bool) -> Error {
         return error;
     }
     Error::new(ErrorKind::OutcomeUnknown, format!("the request was run, but {}", error.message))
+}
+
+/// The error for a response that the memory of clients has refused.
+#[cold]
+pub(crate) fn no_room_for_answer(refusal: Error, is_read: bool) -> Error {
+    if is_read { refusal } else { Error::new(ErrorKind::OutcomeUnknown, NO_ROOM_FOR_ANSWER) }
 }
 
 /// Holds memory for the copy of a cell. A small one needs none.
@@ -427,31 +422,6 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         Ok(self.service.response_bytes(self.output.response.insert(response)))
     }
 
-    fn batch_length(&self) -> usize {
-        self.service.batch_length(&self.request)
-    }
-
-    fn run_batch(&mut self, limits: BatchLimits<'_>, shard: &mut dyn Transactor) -> bool {
-        self.drop_response();
-        self.output.response = self.service.execute_batch(&self.request, limits, shard);
-        self.output.response.is_some()
-    }
-
-    fn keep_held(&mut self, held: Option<Held>) {
-        self.output.held = held;
-    }
-
-    fn is_unfinished(&self) -> bool {
-        let is_short = |response| self.service.answered(response) < self.batch_length();
-        self.output.response.as_ref().is_some_and(is_short)
-    }
-
-    fn hold_back(&mut self, later: HeldBack) {
-        if let Some(Client::Here(client)) = &mut self.client {
-            client.hold_back(later);
-        }
-    }
-
     fn count_small_response(&mut self) {
         self.output.counting = Counting::All;
     }
@@ -466,16 +436,8 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         self.output.held = None;
     }
 
-    fn indexer(&self) -> Option<(Indexer, &'static dyn Rules)> {
-        Some((S::INDEXER?, self.service))
-    }
-
-    fn key_uses(&self) -> Vec<KeyUse> {
-        self.service.key_uses(&self.request)
-    }
-
     fn reach(&self) -> Reach {
-        if S::IS_ON_DEMAND { self.service.reach(&self.request) } else { Reach::AnyShard }
+        if S::IS_ON_DEMAND { Reach::OwnShard } else { Reach::AnyShard }
     }
 
     fn knows_kinds(&self) -> bool {
@@ -492,14 +454,6 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
 
     fn consumes(&self) -> bool {
         self.service.consumes(&self.request)
-    }
-
-    fn is_script(&self) -> bool {
-        self.service.is_script(&self.request)
-    }
-
-    fn set_between_runs(&self, is_between_runs: bool) {
-        self.service.set_between_runs(&self.request, is_between_runs);
     }
 
     fn take_events(&mut self) -> Option<Events> {
@@ -542,8 +496,7 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
                 if self.output.held.is_none()
                     && let Err(refusal) = self.hold_response(memory)
                 {
-                    let unknown = Error::new(ErrorKind::OutcomeUnknown, NO_ROOM_FOR_ANSWER);
-                    return client.receive((Err(if self.is_read() { refusal } else { unknown }), None));
+                    return client.receive((Err(no_room_for_answer(refusal, self.is_read())), None));
                 }
                 let response = self.output.response.take().expect("a request that succeeds has a response");
                 client.receive((Ok(response), self.output.held.take()));

@@ -13,14 +13,25 @@ pub(crate) fn check_caller<S: Service>(
     key: &Bytes,
     request: &S::Request,
 ) -> Result<(), Error> {
+    check_rights(bucket, key, service.access(request), || service.footprint(request))
+}
+
+/// As [`check_caller`], for any request.
+#[inline(always)]
+pub(crate) fn check_rights(
+    bucket: BucketId,
+    key: &Bytes,
+    access: Access,
+    footprint: impl FnOnce() -> Footprint,
+) -> Result<(), Error> {
     // Planted bug: a request of a service over HTTP or gRPC needs no permission.
     if !has_caller() || planted("UncheckedServiceCall") {
         return Ok(());
     }
-    check_rights(bucket, key, service.access(request), service.footprint(request))
+    check_keys(bucket, key, access, footprint())
 }
 
-fn check_rights(bucket: BucketId, key: &Bytes, access: Access, footprint: Footprint) -> Result<(), Error> {
+fn check_keys(bucket: BucketId, key: &Bytes, access: Access, footprint: Footprint) -> Result<(), Error> {
     let (right, used) = match access {
         Access::Read => (Right::Read, KeyUse::READS),
         Access::BlindWrite => (Right::Write, KeyUse::WRITES),

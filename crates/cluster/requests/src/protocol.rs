@@ -30,7 +30,7 @@ impl Protocol {
             Self::Quorum if runs_only_in_shards::<S>() => {
                 return Err(needs_strong(&bucket.bucket.name, &format!("the service \"{}\"", S::NAME)));
             }
-            Self::Quorum => S::INDEXER.is_some(),
+            Self::Quorum => false,
             Self::Raft => true,
         };
         let owner = bucket.bucket.policy.service.as_str();
@@ -78,9 +78,16 @@ impl Protocol {
     }
 }
 
+/// Checks that a bucket belongs to the service that a `guest` needs.
+#[inline]
+pub(crate) fn check_owner(bucket: &BucketView, needed: &str, guest: &str) -> Result<(), Error> {
+    let owner = bucket.bucket.policy.service.as_str();
+    if owner == needed { Ok(()) } else { Err(other_service(owner, guest)) }
+}
+
 /// Whether a service needs a strong bucket. Its requests then need no code for quorums.
 pub(crate) const fn runs_only_in_shards<S: Service>() -> bool {
-    matches!(S::NEEDS, Consistency::Linearizable) && S::INDEXER.is_none()
+    matches!(S::NEEDS, Consistency::Linearizable)
 }
 
 /// The error for work that only a strong bucket can do.

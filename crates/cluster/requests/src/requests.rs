@@ -206,6 +206,8 @@ impl Requests {
                 let peering = &self.local.peering;
                 let refusal =
                     refusal.or_else(|| peering.check_undisputed().and_then(|()| peering.check_disk()).err());
+                let refusal =
+                    refusal.or_else(|| peering.starts.may_lack_writes().then(crate::failure::outdated));
                 let error =
                     refusal.unwrap_or_else(|| Error::unavailable("no replica of the key can be reached; nothing was done: try again, and see `slipring status`"));
                 self.answer(batch, Err(error));

@@ -12,6 +12,7 @@ use slipring_service::Service;
 
 use crate::admission::{admit, check_key, name_of};
 use crate::call::{Call, CallOptions};
+use crate::commands::{self, CommandRequest, Commands};
 use crate::commit::{Admitted, Committers, TransactionBody};
 use crate::entrance::{ReplyTo, ToFuture};
 use crate::labels::{check_resolved, with_same_lookup};
@@ -189,6 +190,23 @@ impl Transaction {
             Err(error) => body.answer(&requests, Err(error)),
         }
     }
+}
+
+/// As [`Transaction::add`], for commands. They fail or succeed together.
+pub fn add_commands<C: Commands>(transaction: &mut Transaction, key: Bytes, commands: C) -> Call<C::Replies> {
+    let Transaction { requests, bucket, options, .. } = &*transaction;
+    let name = name_of(key.clone());
+    let view = requests.local.routing.load();
+    let admitted = Target::of(&view, view.layout.conversions().current_id(*bucket), Position::of(&name))
+        .and_then(|target| commands::admit(requests, target, &key, &commands, options));
+    drop(view);
+    if let Err(error) = admitted {
+        transaction.refuse(error.clone());
+        return Call::Ready(Err(error));
+    }
+    let (client, call) = ToFuture.later();
+    transaction.body.steps.push(Box::new(CommandRequest::new(name, commands, Some(client))));
+    call
 }
 
 fn is_strong(requests: &Requests, bucket: BucketId) -> bool {

@@ -2,6 +2,8 @@
 //!
 //! Nothing waits for a batch to fill. Its owner runs it as soon as it has no more requests.
 
+pub(crate) mod lending;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -13,13 +15,11 @@ use slipring_tasks::let_others_run;
 
 use crate::batching::mailbox::{Delivery, Mailbox};
 use crate::call::{Call, CallOptions};
+use crate::commands::{self, Commands};
 use crate::commit::Committers;
 use crate::entrance::{Address, ToMailbox, call_after_fence, enter, enter_with_future};
-use crate::held_back::{BatchAnswer, ToBatch};
 use crate::local_node::arrival::Arrival;
-use crate::operation::HeldBack;
 use crate::requests::Requests;
-use crate::requests::pipeline::Pipeline;
 use crate::transaction::Transaction;
 
 /// A request batch: requests of one connection that start together. The owner must run it before it waits for their answers.
@@ -29,6 +29,7 @@ use crate::transaction::Transaction;
 pub struct Turn<T> {
     batch: RequestBatch,
     mailbox: Mailbox<T>,
+    spare: lending::SpareRequests,
 }
 
 /// The part of a turn that does not depend on the type of its answers.
@@ -41,7 +42,11 @@ impl<T: Send + 'static> Turn<T> {
     /// An empty turn.
     #[must_use]
     pub fn new(requests: Arc<Requests>) -> Self {
-        Self { batch: RequestBatch::new(requests), mailbox: Mailbox::default() }
+        Self {
+            batch: RequestBatch::new(requests),
+            mailbox: Mailbox::default(),
+            spare: lending::SpareRequests::default(),
+        }
     }
 
     /// Reads the layout and the clock for the next requests.
@@ -151,21 +156,15 @@ where
     enter(requests, committers, service, address, request, ttl_start_ms, reply)
 }
 
-/// As [`Turn::call`], for a batch of commands. The answer goes to `mailbox`.
-pub fn submit_to_batch<S: Service, T>(
+/// As [`Turn::call`], for commands in a quorum bucket. Their replies go to `mailbox`.
+pub fn submit_commands<C: Commands, T>(
     turn: &mut Turn<T>,
-    mailbox: &Mailbox<BatchAnswer<S::Response>>,
-    service: &'static S,
+    mailbox: &Mailbox<C::Replies>,
     address: Address<'_>,
-    request: S::Request,
-) -> Delivery<BatchAnswer<S::Response>> {
+    commands: C,
+) -> Delivery<C::Replies> {
     let RequestBatch { requests, committers } = &mut turn.batch;
-    enter(requests, committers, service, address, Cow::Owned(request), None, ToBatch(mailbox))
-}
-
-/// Lets the requests behind a batch run, once all its commands are answered. With an error, it rejects them instead.
-pub fn release<T>(turn: &Turn<T>, later: HeldBack, may_run: Result<(), Error>) {
-    Pipeline::release(later, &turn.batch.requests, may_run);
+    commands::enter(requests, committers, address, commands, ToMailbox { mailbox, convert: Ok })
 }
 
 /// Announces writes that may each run for long, such as scripts. Until the turn runs, those on the only copy share their batches with

@@ -1,8 +1,8 @@
-//! The executor: the service that runs Redis commands and scripts on a keyspace: on the leader of a shard, on a key's coordinator,
+//! The executor: it runs Redis commands and scripts on a keyspace: on the leader of a shard, on a key's coordinator,
 //! or on the client's node if they span shards.
 //!
 //! It gets a batch of commands, and returns the encoded replies to the first ones. The client's node has checked each command and its
-//! named keys. A request says the permissions of its client for all other keys, so no other gateway may reach this service.
+//! named keys. A request says the permissions of its client for all other keys, so no other gateway may reach it.
 
 pub(crate) mod batch;
 mod batch_run;
@@ -14,17 +14,18 @@ pub(crate) mod local;
 pub(crate) mod message;
 mod redelivery;
 pub(crate) mod replies;
+pub(crate) mod script_time;
 mod table;
 pub(crate) mod transfer;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use slipring_model::{Error, ErrorKind};
-use slipring_node::{Builder, Internals, ServiceCommand};
+use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_node::{Builder, Call, CallOptions, CommandReplies, Commands, Internals, Node, ServiceCommand};
+use slipring_service::Rules;
 use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Members, Reach, Transactor};
-use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
 
 use crate::spec::catalogue::Catalogue;
@@ -38,15 +39,8 @@ use table::{OnKeys, Table};
 /// The interval of the attempts of a blocked command without a wake-up, which an election or a lost message may have swallowed.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The service for the requests of a node's own clients.
-pub(crate) static EXECUTOR: Executor = Executor { node: OnceLock::new() };
-/// The built-in commands. Set before a node has the service.
+/// The built-in commands. Set before a node runs a batch.
 static TABLE: OnceLock<Table> = OnceLock::new();
-
-pub(crate) struct Executor {
-    /// For the scripts that peers send.
-    node: OnceLock<ScriptNode>,
-}
 
 /// Lets a node run the requests that its peers send.
 pub(crate) fn install(
@@ -58,71 +52,72 @@ pub(crate) fn install(
         let strings: Vec<ServiceCommand> = ServiceCommand::all_of(&slipring_kv::KV).collect();
         Table::new(catalogue_of(&strings).expect("the built-in commands are valid"), keyless_of)
     });
-    // A service must be static, and a process may have several nodes. Only weak references outlive a node here.
-    let executor: &Executor = Box::leak(Box::new(Executor { node: OnceLock::new() }));
-    builder.internal(executor).on_start(move |node| {
-        executor
-            .node
-            .get_or_init(|| ScriptNode::of(node, catalogue_of(Internals::of(node).redis_commands())));
+    // The scripts of peers need their node, which exists only later.
+    let script_node = Arc::new(OnceLock::new());
+    let started = Arc::clone(&script_node);
+    builder.commands(move |bytes| codec::decode_batch(bytes, script_node.get())).on_start(move |node| {
+        started.get_or_init(|| ScriptNode::of(node, catalogue_of(Internals::of(node).redis_commands())));
     })
 }
 
-impl Service for Executor {
-    type Request = Batch;
-    type Response = Replies;
+/// Runs a batch on its own, in no order with the requests of any pipeline. `key` is its first one.
+pub(crate) fn call(
+    node: &Node,
+    bucket: BucketId,
+    key: Bytes,
+    batch: Batch,
+    options: CallOptions,
+) -> Call<Replies> {
+    Internals::of(node).call_commands(bucket, key, batch, options)
+}
+
+impl Commands for Batch {
+    type Replies = Replies;
 
     const NAME: &'static str = "redis commands";
-    const NEEDS: Consistency = Consistency::Linearizable;
-    const SHARES: Option<&'static str> = Some("kv");
-    const IS_ON_DEMAND: bool = true;
-    const INDEXER: Option<Indexer> = Some(slipring_types::index);
+    const OWNER: &'static str = "kv";
+    const INDEXER: Indexer = slipring_types::index;
+    const RULES: &'static dyn Rules = &slipring_kv::KV;
 
-    fn access(&self, batch: &Batch) -> Access {
-        if batch.is_read() { Access::Read } else { Access::ReadModifyWrite }
+    #[inline]
+    fn count(&self) -> usize {
+        self.len()
     }
 
-    fn execute(&self, _: &Context, _: Batch, _: &mut Cells<'_>) -> Replies {
-        unreachable!("a service that finds its own keys gets no cells")
+    #[inline]
+    fn is_read(&self) -> bool {
+        Self::is_read(self)
     }
 
-    fn execute_on_demand(&self, batch: &Batch, keys: &Keyspace<'_>) -> Result<Replies, Error> {
-        batch_run::in_one_transaction(batch, keys)
+    fn has_script(&self) -> bool {
+        Self::has_script(self)
     }
 
-    fn batch_length(&self, batch: &Batch) -> usize {
-        batch.len()
+    fn reach(&self) -> Reach {
+        Self::reach(self)
     }
 
-    fn answered(&self, replies: &Replies) -> usize {
-        replies.len()
+    fn run_together(&self, keys: &Keyspace<'_>, replies: &mut Replies) -> Result<(), Error> {
+        batch_run::in_one_transaction(self, keys, replies)
     }
 
-    fn execute_batch(
-        &self,
-        batch: &Batch,
-        limits: BatchLimits<'_>,
-        shard: &mut dyn Transactor,
-    ) -> Option<Replies> {
-        Some(batch_run::in_shard(batch, limits, shard)).filter(|replies| replies.len() > 0)
+    fn run_each(&self, limits: BatchLimits<'_>, shard: &mut dyn Transactor, replies: &mut Replies) {
+        batch_run::in_shard(self, limits, shard, replies);
     }
 
-    fn ignores_value(&self, batch: &Batch) -> bool {
+    fn ignores_values(&self) -> bool {
         // The effects compare values, and a write has no true lengths for its reads.
-        batch.requests().all(|request| {
+        self.requests().all(|request| {
             matches!(request.task, Task::Command { reports_effects: false, .. })
                 && spec_of(request).facts.ignores_values
-                && request.call.is_read == batch.is_read()
+                && request.call.is_read == self.is_read()
         })
-    }
-
-    fn is_script(&self, batch: &Batch) -> bool {
-        batch.has_script()
     }
 
     /// Only the first command is sure to run again on this node. A later one may return to its connection, and then travel to a leader
     /// that knows nothing of a kill.
-    fn set_between_runs(&self, batch: &Batch, is_between_runs: bool) {
-        if let Some(Request { task: Task::Script(script), .. }) = batch.requests().next() {
+    fn set_between_runs(&self, is_between_runs: bool) {
+        if let Some(Request { task: Task::Script(script), .. }) = self.requests().next() {
             if is_between_runs {
                 script.kill_switch.await_run(|| script.owner());
             } else {
@@ -131,13 +126,9 @@ impl Service for Executor {
         }
     }
 
-    fn reach(&self, batch: &Batch) -> Reach {
-        batch.reach()
-    }
-
-    fn key_uses(&self, batch: &Batch) -> Vec<KeyUse> {
-        let mut uses = Vec::with_capacity(batch.len());
-        for request @ Request { task, words, .. } in batch.requests() {
+    fn key_uses(&self) -> Vec<KeyUse> {
+        let mut uses = Vec::with_capacity(self.len());
+        for request @ Request { task, words, .. } in self.requests() {
             match task {
                 Task::Command { .. } => {
                     if let Some(command) = OnKeys::of(spec_of(request)) {
@@ -158,35 +149,38 @@ impl Service for Executor {
         uses
     }
 
-    fn merge(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
-        slipring_kv::KV.merge(one, other)
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        codec::encode_batch(self, bytes);
+    }
+}
+
+impl CommandReplies for Replies {
+    #[inline]
+    fn count(&self) -> usize {
+        self.len()
     }
 
-    fn response_bytes(&self, replies: &Replies) -> usize {
-        replies.bytes()
+    #[inline]
+    fn bytes(&self) -> usize {
+        Self::bytes(self)
     }
 
-    fn encode_request(&self, batch: &Batch, bytes: &mut Vec<u8>) -> Result<(), Error> {
-        codec::encode_batch(batch, bytes);
-        Ok(())
+    #[inline]
+    fn clear(&mut self) {
+        Self::clear(self);
     }
 
-    fn decode_request(&self, bytes: Bytes) -> Result<Batch, Error> {
-        codec::decode_batch(&bytes, self.node.get())
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        codec::encode_replies(self, bytes);
     }
 
-    fn encode_response(&self, replies: &Replies, bytes: &mut Vec<u8>) -> Result<(), Error> {
-        codec::encode_replies(replies, bytes);
-        Ok(())
-    }
-
-    fn decode_response(&self, bytes: Bytes) -> Result<Replies, Error> {
-        codec::decode_replies(&bytes)
+    fn decode(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        codec::decode_replies(bytes, self)
     }
 }
 
 fn table() -> &'static Table {
-    TABLE.get().expect("a node has the service only after `install`")
+    TABLE.get().expect("a node runs batches only after `install`")
 }
 
 #[inline]

@@ -84,6 +84,7 @@ pub(crate) fn error_text(error: &Error) -> String {
     let prefix = match error.kind {
         ErrorKind::Invalid => "ERR",
         ErrorKind::Conflict => "CONFLICT",
+        ErrorKind::Unavailable if slipring_node::is_busy(error) => "BUSY",
         ErrorKind::Unavailable => "NOREPLICAS",
         ErrorKind::Overloaded => "OVERLOADED",
         ErrorKind::OutcomeUnknown => "UNKNOWN",

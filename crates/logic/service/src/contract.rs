@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use slipring_model::limits::SUBKEY_BYTES_MAX;
 use slipring_model::{BucketPolicy, Error, ErrorKind};
 
-use crate::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Transactor};
+use crate::keyspace::Keyspace;
 use crate::order::{Rules, Search};
 use crate::{Cells, KeyEvent, Lookup, Query, RedisCommand, codec};
 
@@ -126,10 +126,6 @@ pub trait Service: Send + Sync + 'static {
     #[doc(hidden)]
     const IS_ON_DEMAND: bool = false;
 
-    /// With this, such a service also runs in the quorum buckets of the service that it shares.
-    #[doc(hidden)]
-    const INDEXER: Option<Indexer> = None;
-
     /// How a request uses its cell.
     fn access(&self, request: &Self::Request) -> Access;
 
@@ -154,19 +150,6 @@ pub trait Service: Send + Sync + 'static {
     fn ignores_value(&self, request: &Self::Request) -> bool {
         let _ = request;
         false
-    }
-
-    /// Whether a request runs code of its client, so that its duration says nothing about the health of its coordinator.
-    #[doc(hidden)]
-    fn is_script(&self, request: &Self::Request) -> bool {
-        let _ = request;
-        false
-    }
-
-    /// Tells a request that a transaction across shards has dropped its run and waits for the next one, or that it no longer does.
-    #[doc(hidden)]
-    fn set_between_runs(&self, request: &Self::Request, is_between_runs: bool) {
-        let _ = (request, is_between_runs);
     }
 
     /// The cells that a request reads. A request that reads or changes subkeys needs them here.
@@ -199,46 +182,6 @@ pub trait Service: Send + Sync + 'static {
     ) -> Result<Self::Response, Error> {
         let _ = (request, keys);
         Err(Error::new(ErrorKind::Internal, "the service has no requests that find their own keys"))
-    }
-
-    /// The number of commands in such a request. With more than one, a shard calls `execute_batch`.
-    #[doc(hidden)]
-    fn batch_length(&self, request: &Self::Request) -> usize {
-        let _ = request;
-        1
-    }
-
-    /// The number of commands that a response answers. They are the first ones of their batch.
-    #[doc(hidden)]
-    fn answered(&self, response: &Self::Response) -> usize {
-        let _ = response;
-        1
-    }
-
-    /// Runs the first commands of a batch, each with its own outcome. Returns `None` if the very first one was deferred.
-    #[doc(hidden)]
-    fn execute_batch(
-        &self,
-        request: &Self::Request,
-        limits: BatchLimits<'_>,
-        shard: &mut dyn Transactor,
-    ) -> Option<Self::Response> {
-        let _ = (request, limits, shard);
-        None
-    }
-
-    /// The shards that such a request may use in a strong bucket.
-    #[doc(hidden)]
-    fn reach(&self, request: &Self::Request) -> crate::keyspace::Reach {
-        let _ = request;
-        crate::keyspace::Reach::OwnShard
-    }
-
-    /// The keys that such a request may use in a quorum bucket. A transaction across shards locks them before its first run.
-    #[doc(hidden)]
-    fn key_uses(&self, request: &Self::Request) -> Vec<KeyUse> {
-        let _ = request;
-        Vec::new()
     }
 
     /// Merges two values that different replicas wrote to one cell at the same time. Without this rule, the latest is the

@@ -33,6 +33,8 @@ pub struct FaultyEngine(Arc<FaultyState>);
 
 #[derive(Default)]
 struct FaultyState {
+    appends: AtomicU64,
+    syncs: AtomicU64,
     now: MemoryEngine,
     /// If present, it gets each write too, and answers all reads.
     files: RwLock<Option<Files>>,
@@ -167,6 +169,18 @@ impl FaultyEngine {
         self.0.writes.load(Ordering::Relaxed)
     }
 
+    /// The number of appends to the WAL so far.
+    #[must_use]
+    pub fn appends(&self) -> u64 {
+        self.0.appends.load(Ordering::Relaxed)
+    }
+
+    /// The number of syncs of the WAL so far.
+    #[must_use]
+    pub fn syncs(&self) -> u64 {
+        self.0.syncs.load(Ordering::Relaxed)
+    }
+
     /// Makes every write and sync fail with `error`, until the next call with `None`.
     pub fn fail_with(&self, error: Option<Error>) {
         *self.0.failure.lock() = error;
@@ -284,6 +298,7 @@ impl Engine for FaultyEngine {
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         self.check_full(writes)?;
+        self.0.appends.fetch_add(1, Ordering::Relaxed);
         self.apply_at(Stage::Logged, writes)
     }
 
@@ -317,10 +332,12 @@ impl Engine for FaultyEngine {
     }
 
     fn sync(&self) -> Result<(), Error> {
+        self.0.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_with(|history| history.sync(Stage::Synced))
     }
 
     fn sync_marked(&self) -> Result<(), Error> {
+        self.0.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_with(|history| history.sync(Stage::Marked))
     }
 

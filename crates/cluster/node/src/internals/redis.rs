@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use super::Internals;
 use crate::service_table::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
+use crate::{Call, Commands};
 
 impl<'n> Internals<'n> {
     /// The Redis commands of this node's services.
@@ -44,6 +45,23 @@ impl<'n> Internals<'n> {
     pub fn turn(self) -> Turn<RedisOutcome> {
         let requests = Arc::clone(&self.node.running.requests);
         slipring_requests::measured_batch(requests, |outcome| outcome.reply.held_bytes())
+    }
+
+    /// A time in Unix microseconds that begins at `now_ms`, and that no other caller gets.
+    #[must_use]
+    pub fn distinct_us(self, now_ms: u64) -> u64 {
+        self.node.running.distinct_times.next_us(now_ms)
+    }
+
+    /// Runs commands on their own, in no order with other requests. `key` is their first one.
+    pub fn call_commands<C: Commands>(
+        self,
+        bucket: BucketId,
+        key: Bytes,
+        commands: C,
+        options: CallOptions,
+    ) -> Call<C::Replies> {
+        slipring_requests::call_commands(&self.node.running.requests, bucket, key, commands, options)
     }
 
     /// Runs a Redis command of a service on one key. The arguments begin with the key.

@@ -86,13 +86,14 @@ impl InFlight {
         log: &OwnLog<'_>,
         context: Context,
     ) -> Proposal<'b> {
-        let mut proposal = self.begin(ctx, log.raft.applied().1.revision, context);
+        let mut proposal = Proposal::new(ctx.bucket, log.raft.applied().1.revision, context);
+        self.confine(ctx, &mut proposal);
         // The cache is ahead of the applied state while entries are in flight.
         if self.entries.is_empty() {
-            proposal = proposal.with_pages(&mut self.pages, log.page_cache_bytes);
+            proposal.use_pages(&mut self.pages, log.page_cache_bytes);
         }
         if self.has_locks {
-            proposal = proposal.with_locks(&mut self.locks);
+            proposal.use_locks(&mut self.locks);
         }
         proposal
     }
@@ -111,15 +112,17 @@ impl InFlight {
             self.is_empty() == (own.raft.applied().0 == log.last()) || planted("RunBeforeApplied"),
             "a proposal begins on the state after the last entry"
         );
-        let mut proposal = self.begin(ctx, log.totals().revision, context);
-        proposal = proposal.with_pages(&mut self.pages, own.page_cache_bytes);
+        let mut proposal = Proposal::new(ctx.bucket, log.totals().revision, context);
+        self.confine(ctx, &mut proposal);
+        proposal.use_pages(&mut self.pages, own.page_cache_bytes);
         if self.has_locks {
             lock_waits::reserve(ctx, &mut self.locks);
-            proposal = proposal.with_locks(&mut self.locks);
+            proposal.use_locks(&mut self.locks);
         }
         let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
-        proposal = proposal.after(&mut self.changes).writing(ctx.room_of_others());
-        proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
+        proposal.follow_entries(&mut self.changes);
+        proposal.allow_changes(ctx.room_of_others());
+        proposal.allow_splices(log_start, image_bytes_max(ctx) as usize);
         if !ctx.view.layout.is_being_filled(ctx.bucket.id) {
             proposal.allow_detaching();
         }
@@ -131,13 +134,12 @@ impl InFlight {
     }
 
     #[inline]
-    fn begin<'b>(&mut self, ctx: &ReplicaContext<'b>, revision: u64, context: Context) -> Proposal<'b> {
-        let mut proposal = Proposal::new(ctx.bucket, revision, context).within(ctx.range());
+    fn confine(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>) {
+        proposal.confine_to(ctx.range());
         if matches!(ctx.view.layout.split_stage(ctx.bucket.id), Some(SplitStage::Preparing { .. })) {
             proposal.prepare_for_shards(2 * ctx.shard.id.of);
         }
         self.has_locks |= ctx.shard.id.of > 1 || proposal.has_neighbours();
-        proposal
     }
 
     pub(super) fn push(

@@ -4,8 +4,8 @@
 //! on a thread without other tasks, and the timer sends the heartbeats. The first attempt has had no effect, because changes join the proposal only at the end.
 //! A request that names many keys has no first attempt.
 //!
-//! A long run does not count against the time of any job of its shard, and the timer tells their senders to keep waiting. Only a
-//! job whose client has asked for a short timeout ends meanwhile.
+//! A long run does not count against the time of the jobs that have begun, and the timer tells their senders to keep waiting. The
+//! other jobs wait for its first five seconds, and are then rejected at their deadlines.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::atomic::Ordering;
@@ -28,6 +28,8 @@ const MOMENT: Duration = Duration::from_millis(5);
 /// A step may take so long, besides the time of its long requests. After that the disk may hang, and another replica should lead.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
+/// Redis lets clients wait this long for a script, before it answers `BUSY`.
+const BUSY_AFTER: Duration = Duration::from_secs(5);
 /// The most time that the commit of a long request gets, besides the request timeout.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node that stops ends a longer request, so that it can transfer its leadership.
@@ -153,7 +155,7 @@ pub(super) fn run_apart<R>(
     let peer_jobs = batch.sorted.done.iter().filter_map(Job::of_peer).chain(batch.running).collect();
     let mut queues = ctx.shard.queues.lock();
     queues.put_back(batch.sorted.waiting.drain(..));
-    queues.long_run = Some(LongRun { peer_jobs, until });
+    queues.long_run = Some(LongRun { peer_jobs, patient_until: now.after(BUSY_AFTER), until });
     if let Some(keepalive) = &mut queues.keepalive {
         keepalive.until = until;
     }

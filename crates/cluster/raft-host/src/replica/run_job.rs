@@ -409,7 +409,7 @@ fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
         Task::Pipeline(pipeline) => Some(pipeline),
         Task::Admin { .. } | Task::Step { .. } => None,
     });
-    let requests = pipelines.flat_map(Pipeline::requests_mut).take(REQUESTS_MAX);
+    let requests = pipelines.flat_map(|pipeline| pipeline.requests_mut()).take(REQUESTS_MAX);
     let mut positions: SmallVec<[Position; PREFETCH_KEYS]> = requests.map(ShardRequest::position).collect();
     positions.dedup();
     for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {

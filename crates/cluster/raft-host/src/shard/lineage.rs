@@ -16,7 +16,6 @@ use std::sync::{Arc, OnceLock};
 
 use slipring_model::{Error, planted};
 use slipring_replica::View;
-use slipring_requests::ShardAddress;
 use slipring_ring::SplitStage;
 use tokio::sync::watch;
 
@@ -91,10 +90,6 @@ impl ShardId {
             && (view.layout.split_stage(self.bucket) != Some(SplitStage::Doubled)
                 || Self { of: 2 * self.of, ..self }.is_outgrown(view))
     }
-
-    pub(crate) fn address(self) -> ShardAddress {
-        ShardAddress { bucket: self.bucket, shard: self.number, of: self.of }
-    }
 }
 
 impl Shard {
@@ -126,9 +121,7 @@ impl Shard {
             let Some(job) = answers.send_back(job) else { continue };
             match job.task {
                 // The receipt of an earlier attempt would be in the parent's log, so that outcome is unknown.
-                Task::Pipeline(pipeline) if job.doubt.is_none() => {
-                    pipeline.reroute(self.host.requests(), self.id.address())
-                }
+                Task::Pipeline(pipeline) if job.doubt.is_none() => pipeline.reroute(self.host.requests()),
                 // Nobody waits for an abort, but the halves must free its keys.
                 Task::Step { ref step, .. } if matches!(step.action, Action::End { commits: false }) => {
                     for half in self.halves() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::OptionFuture;
 use slipring_model::ErrorKind;
-use slipring_requests::{Pipeline, ShardAddress};
+use slipring_requests::Pipeline;
 
 use super::attempt::{Committed, host_of};
 use super::run::Transaction;
@@ -13,10 +13,10 @@ use crate::load::Counted;
 use crate::shard::{BucketShards, Shard};
 
 /// Runs the first requests of a pipeline, and then resumes the others.
-pub(crate) fn begin(shards: BucketShards, to: ShardAddress, pipeline: Pipeline) {
+pub(crate) fn begin(shards: BucketShards, pipeline: Box<Pipeline>) {
     let local = &host_of(&shards).local;
     let is_hurried = pipeline.timeout() < local.timeouts.request;
-    let (member, lane) = Member::new(to, pipeline, shards.len() as u8, local.now());
+    let (member, lane) = Member::new(pipeline, shards.len() as u8, local.now());
     let lane = lane.filter(|_| !is_hurried);
     if let Some(lane) = lane {
         let mut coordinated = first_of(&shards).coordinated.lock();

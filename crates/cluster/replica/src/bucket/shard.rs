@@ -26,6 +26,9 @@ use super::{RecordStore, Refusal, SplicedRecords, changes};
 use crate::failure::stored;
 use splices::SplicedRecord;
 
+/// Few changes are shorter.
+const USUAL_CHANGE_BYTES: usize = 64;
+
 /// This node's copies of the shards of a strong bucket. It dereferences to its record store.
 ///
 /// The state of a leader, such as its entries in flight, belongs to the replica of each shard.
@@ -52,7 +55,8 @@ impl ShardState {
     /// # Errors
     /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
     pub fn apply(&self, changes: &[u8], spliced: &SplicedRecords, also: &[Write<'_>]) -> Result<(), Refusal> {
-        let count = changes::each(changes).count();
+        // A count would parse the entry once more.
+        let count = (changes.len() / USUAL_CHANGE_BYTES + 1).min(limits::PIPELINE_IN_FLIGHT_MAX);
         let mut effects = Vec::with_capacity(count);
         let mut writes = Vec::with_capacity(count + also.len());
         let mut spliced = spliced.iter();

@@ -1,7 +1,7 @@
 //! Commits through Raft: the requests of one caller form one pipeline for each shard.
 
-use slipring_model::limits;
-use slipring_service::{Access, Found};
+use slipring_model::{Error, limits};
+use slipring_service::Found;
 use smallvec::SmallVec;
 
 use super::{Admitted, Committer, TransactionBody};
@@ -9,12 +9,20 @@ use crate::admission::Lookup;
 use crate::labels::resolved_at;
 use crate::operation::{Operation, Steps};
 use crate::requests::Requests;
-use crate::requests::pipeline::{Pipeline, ShardAddress};
-use crate::requests::strong::{Conditions, ShardRequest, TtlStart};
+use crate::requests::pipeline::{Lender, Pipeline, ShardAddress};
+use crate::requests::strong::{Conditions, Lent, ShardRequest, TtlStart};
+
+/// An idle connection keeps this many pipelines for its next commands.
+const PIPELINES_KEPT: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct RaftCommitter {
-    pipelines: SmallVec<[(ShardAddress, Pipeline); 1]>,
+    pipelines: SmallVec<[Box<Pipeline>; 1]>,
+    /// Present once it has lent commands.
+    lender: Option<Lender<Box<Pipeline>>>,
+    /// Pipelines that have returned empty.
+    #[expect(clippy::vec_box, reason = "a job carries the box")]
+    spare: Vec<Box<Pipeline>>,
     /// The length of the last pipeline. A new pipeline gets room for as many requests.
     usual_length: usize,
 }
@@ -22,9 +30,44 @@ pub(crate) struct RaftCommitter {
 impl RaftCommitter {
     #[inline]
     pub(crate) fn start(&mut self, requests: &Requests) {
-        while let Some((shard, pipeline)) = self.pipelines.pop() {
+        while let Some(mut pipeline) = self.pipelines.pop() {
             self.usual_length = pipeline.len().min(limits::BATCH_REQUESTS_MAX);
-            pipeline.submit(requests, shard);
+            pipeline.lend_from(&mut self.lender);
+            pipeline.submit(requests);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn lender(&self) -> Option<&Lender<Box<Pipeline>>> {
+        self.lender.as_ref()
+    }
+
+    /// Takes commands that return to their connection.
+    #[inline]
+    pub(crate) fn lend(&mut self, admitted: Admitted<'_>, mut commands: Box<dyn Operation>, lent: Lent) {
+        count(admitted.requests, commands.as_mut());
+        self.push(admitted, ShardRequest::lent(commands, admitted.target.position, lent));
+    }
+
+    /// Resumes a pipeline that has returned, or keeps it for later commands.
+    #[inline]
+    pub(crate) fn lend_again(
+        &mut self,
+        requests: &Requests,
+        mut pipeline: Box<Pipeline>,
+        may_run: Result<(), Error>,
+    ) {
+        if pipeline.is_empty() {
+            if self.spare.len() < PIPELINES_KEPT && pipeline.is_small() {
+                self.spare.push(pipeline);
+            }
+            return;
+        }
+        pipeline.lend_from(&mut self.lender);
+        pipeline.begin_job(requests);
+        match may_run {
+            Ok(()) => pipeline.submit(requests),
+            Err(error) => pipeline.answer(requests, Err(error)),
         }
     }
 
@@ -39,25 +82,44 @@ impl RaftCommitter {
         // Requests keep their order only within a pipeline. So all go by the shards that their caller has seen first, and the router
         // follows a split since then.
         if let Some(auto) = target.view.layout.auto_shards(bucket.id) {
-            let earlier = self.pipelines.iter().find(|(address, _)| address.bucket == bucket.id);
+            let earlier = self
+                .pipelines
+                .iter()
+                .map(|pipeline| pipeline.address())
+                .find(|address| address.bucket == bucket.id);
             let splits = || auto.splits_after(resolved_at().unwrap_or(u64::MAX));
-            shards = earlier.map_or_else(|| shards >> splits(), |(address, _)| address.of);
+            shards = earlier.map_or_else(|| shards >> splits(), |address| address.of);
         }
         let shard = target.position.shard(shards);
         if shards > 1 {
             request.note_places(shard, shards);
         }
         let address = ShardAddress { bucket: bucket.id, shard, of: shards };
-        let deadline = requests.params(target, Access::Read, options, began).deadline;
+        let limit = requests.local.timeouts.request;
+        let timeout = options.deadline.map_or(limit, |asked| asked.min(limit));
+        let deadline = began.after(timeout);
         request.set_options(options);
-        if let Some((_, pipeline)) = self.pipelines.iter_mut().find(|(other, _)| *other == address) {
+        if let Some(pipeline) = self.pipelines.iter_mut().find(|pipeline| pipeline.address() == address) {
             return pipeline.push(request, deadline);
         }
-        let mut pipeline = Pipeline::new(self.usual_length.max(1), deadline.since(began));
-        pipeline.set_epoch(target.view.epoch());
+        let mut pipeline =
+            self.spare.pop().unwrap_or_else(|| Pipeline::with_capacity(self.usual_length.max(1)));
+        pipeline.begin(address, timeout, target.view.epoch());
         pipeline.push(request, deadline);
-        self.pipelines.push((address, pipeline));
+        self.pipelines.push(pipeline);
     }
+}
+
+/// Counts a request and each of its commands in the load of the node.
+#[inline]
+fn count(requests: &Requests, operation: &mut dyn Operation) {
+    let mut waiting = requests.accept(false);
+    let further_commands = operation.batch_length() - 1;
+    if further_commands > 0 {
+        requests.metrics.coordinated.inc_by(further_commands as u64);
+        waiting.add_commands(further_commands);
+    }
+    operation.count_in_load(waiting);
 }
 
 impl Committer for RaftCommitter {
@@ -68,21 +130,16 @@ impl Committer for RaftCommitter {
         lookup: Lookup,
         ttl_start_ms: Option<u64>,
     ) {
-        let mut waiting = admitted.requests.accept(false);
         match lookup {
             Lookup::Header | Lookup::OnDemand if ttl_start_ms.is_none() => {
-                let further_commands = operation.batch_length() - 1;
-                if further_commands > 0 {
-                    admitted.requests.metrics.coordinated.inc_by(further_commands as u64);
-                    waiting.add_commands(further_commands);
-                }
-                operation.count_in_load(waiting);
+                count(admitted.requests, operation.as_mut());
                 return self.push(admitted, ShardRequest::of(operation));
             }
             // The leader finds the cells.
             Lookup::Search | Lookup::Query => operation.set_found(Found::default()),
             _ => {}
         }
+        let waiting = admitted.requests.accept(false);
         let mut conditions = Conditions::default();
         conditions.ttl_starts.extend(ttl_start_ms.map(|time_ms| TtlStart { step: 0, time_ms }));
         self.push(

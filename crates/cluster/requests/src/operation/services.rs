@@ -8,6 +8,7 @@ use slipring_model::{BucketPolicy, Error, ErrorKind, limits};
 use slipring_service::{Consistency, Rules, Service};
 
 use crate::batching::list::{Kind, Lists};
+use crate::commands::{Commands, Decoder};
 use crate::operation::forwarder::Forwarder;
 use crate::operation::transaction::{Encoded, Owner, QuorumTransaction};
 use crate::operation::{Client, Operation, Steps, Typed};
@@ -34,7 +35,7 @@ pub(crate) trait Reader: Send + Sync {
 struct Of<S: 'static>(&'static S);
 
 /// A replica with another version of the service may read a request that this one cannot, now or after a deployment.
-fn for_another_node(error: Error) -> Error {
+pub(crate) fn for_another_node(error: Error) -> Error {
     if error.kind == ErrorKind::Invalid { Error::unavailable(error.message) } else { error }
 }
 
@@ -106,6 +107,14 @@ impl Services {
     /// Adds a service.
     pub fn add<S: Service>(&mut self, service: &'static S) {
         self.0.insert(S::NAME, Arc::new(Of(service)));
+    }
+
+    /// Adds the commands of a gateway.
+    pub fn add_commands<C: Commands>(
+        &mut self,
+        decode: impl Fn(&Bytes) -> Result<C, Error> + Send + Sync + 'static,
+    ) {
+        self.0.insert(C::NAME, Arc::new(Decoder(decode)));
     }
 
     /// Decodes the requests of a service that peers forward.

@@ -1,9 +1,11 @@
 //! The requests of one connection for one shard. They take effect in their order, and each has its own outcome.
 //!
 //! A pipeline travels as one job. The leader runs its first requests, as many as fit into one proposal. The client's node answers
-//! them, and only then submits the rest as a new job. After an unfinished batch, the rest [waits for its client](crate::held_back).
+//! them, and only then submits the rest as a new job. A pipeline with commands [returns to its connection](crate::turn::lending) in between.
 //!
 //! Invariant: a pipeline has one job at a time. So no queue, lost message or election can reorder its requests.
+
+mod loan;
 
 use std::collections::VecDeque;
 use std::sync::Weak;
@@ -12,14 +14,18 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use slipring_model::{BucketId, Error, ErrorKind, Moment, limits, planted};
 
-use crate::operation::HeldBack;
+use crate::operation::Operation;
 use crate::requests::Requests;
-use crate::requests::strong::{ShardRequest, invalid_request, put_part, take_part};
+use crate::requests::strong::{Lent, ShardRequest, invalid_request, put_part, take_part};
+use loan::Loan;
+pub(crate) use loan::{Lender, Lost};
 
 /// The bytes of the requests, or of the responses, after which a forwarded job ends.
 pub(super) const JOB_BYTES: usize = 1024 * 1024;
 /// No write follows so many bytes of responses in a forwarded job, because the write's receipt must contain them.
 pub(super) const RECEIPT_BYTES: usize = 64 * 1024;
+/// A pipeline with room for more requests is not kept for later commands.
+const REQUESTS_KEPT: usize = 4;
 /// The first byte of an outcome in a list.
 const SUCCEEDED: u8 = 0;
 const FAILED: u8 = 1;
@@ -27,10 +33,10 @@ const FAILED: u8 = 1;
 /// Brings pipelines to the leaders of shards.
 pub trait ShardRouter: Send + Sync {
     /// Takes a pipeline, and answers it by its deadline. This node's own replica may answer its first reads at once.
-    fn submit(&self, to: ShardAddress, pipeline: Pipeline);
+    fn submit(&self, pipeline: Box<Pipeline>);
 
     /// Takes the rest of a pipeline. It must not lock the replica, which may be the caller.
-    fn resume(&self, to: ShardAddress, pipeline: Pipeline);
+    fn resume(&self, pipeline: Box<Pipeline>);
 }
 
 /// Names a shard.
@@ -56,6 +62,14 @@ pub enum Encoding {
 /// Requests for one shard, in order.
 pub struct Pipeline {
     requests: VecDeque<ShardRequest>,
+    /// The shard of its last job, or of its first one.
+    address: ShardAddress,
+    /// Present while it is away from a connection whose commands it has.
+    loan: Option<Loan<Box<Self>>>,
+    /// Lent commands with an outcome, in order.
+    answered: VecDeque<Answered>,
+    /// Whether its last job has made progress in time, so that the next one gets a whole timeout.
+    renews_deadline: bool,
     /// The number of requests that the last attempt has sent or run. The job's outcome applies only to them.
     attempted: Option<usize>,
     /// The first message decides it, because a later attempt may get the response from that message's receipt.
@@ -66,6 +80,12 @@ pub struct Pipeline {
     deadline: Moment,
     timeout: Duration,
     epoch: u64,
+}
+
+struct Answered {
+    commands: Box<dyn Operation>,
+    lent: Lent,
+    may_go_on: bool,
 }
 
 /// The outcomes of a forwarded job, encoded while its requests run.
@@ -79,22 +99,85 @@ pub struct EncodedOutcomes {
 }
 
 impl Pipeline {
-    /// An empty pipeline with room for `capacity` requests, which each may take `timeout`.
-    pub(crate) fn new(capacity: usize, timeout: Duration) -> Self {
-        Self {
+    /// An empty pipeline that has not begun.
+    pub(crate) fn with_capacity(capacity: usize) -> Box<Self> {
+        Box::new(Self {
             requests: VecDeque::with_capacity(capacity),
+            address: ShardAddress { bucket: BucketId(0), shard: 0, of: 1 },
+            loan: None,
+            answered: VecDeque::new(),
+            renews_deadline: false,
             attempted: None,
             encoding: None,
             is_read: true,
             is_divided: false,
             deadline: Moment(u64::MAX),
-            timeout,
+            timeout: Duration::ZERO,
             epoch: 0,
+        })
+    }
+
+    /// Prepares an empty pipeline for requests that each may take `timeout`.
+    #[inline]
+    pub(crate) fn begin(&mut self, address: ShardAddress, timeout: Duration, epoch: u64) {
+        assert!(self.is_empty() && self.answered.is_empty(), "a pipeline has one use at a time");
+        self.address = address;
+        self.attempted = None;
+        self.encoding = None;
+        self.is_read = true;
+        self.is_divided = false;
+        self.deadline = Moment(u64::MAX);
+        self.timeout = timeout;
+        self.epoch = epoch;
+    }
+
+    #[inline]
+    pub(crate) fn address(&self) -> ShardAddress {
+        self.address
+    }
+
+    /// Its bucket.
+    #[must_use]
+    #[inline]
+    pub fn bucket(&self) -> BucketId {
+        self.address.bucket
+    }
+
+    #[inline]
+    pub(crate) fn is_small(&self) -> bool {
+        self.requests.capacity().max(self.answered.capacity()) <= REQUESTS_KEPT
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.requests.iter().all(ShardRequest::is_read)
+    }
+
+    /// Lets it return to its connection, if it has commands.
+    #[inline]
+    pub(crate) fn lend_from(&mut self, lender: &mut Option<Lender<Box<Self>>>) {
+        if self.requests.iter().any(|request| request.lent.is_some()) {
+            self.loan = Some(lender.get_or_insert_default().lend());
         }
     }
 
-    pub(crate) fn set_epoch(&mut self, epoch: u64) {
-        self.epoch = epoch;
+    #[inline]
+    pub(crate) fn next_answered(&self) -> Option<Lent> {
+        self.answered.front().map(|answered| answered.lent)
+    }
+
+    /// The next commands with an outcome, and whether nothing has run behind them.
+    #[inline]
+    pub(crate) fn take_answered(&mut self) -> Option<(Box<dyn Operation>, bool)> {
+        self.answered.pop_front().map(|answered| (answered.commands, answered.may_go_on))
+    }
+
+    /// Puts the rest of some commands back to their place. They get a whole timeout, however long their client has waited.
+    pub(crate) fn push_front(&mut self, mut request: ShardRequest) {
+        if self.address.of > 1 {
+            request.note_places(self.address.shard, self.address.of);
+        }
+        self.requests.push_front(request);
+        self.renews_deadline = true;
     }
 
     /// The epoch of the layout under which its first request has entered this node.
@@ -156,7 +239,8 @@ impl Pipeline {
     /// The number of requests to which the job's outcome applies.
     #[must_use]
     pub fn attempted(&self) -> usize {
-        self.attempted.unwrap_or(self.len())
+        let ends_at_first = || self.requests.front().is_some_and(ShardRequest::ends_job);
+        self.attempted.unwrap_or_else(|| if ends_at_first() { 1 } else { self.len() })
     }
 
     /// The requests, for the leader. It must then call [`Pipeline::note_ran`].
@@ -166,9 +250,12 @@ impl Pipeline {
 
     /// The shard of its next job, if the bucket has so many shards now. That job ends before the first request for another one.
     #[inline]
-    pub fn place(&mut self, to: ShardAddress, shards: u8) -> ShardAddress {
-        self.is_divided |= to.of != shards;
-        if self.is_divided { self.divide(to.bucket, shards) } else { to }
+    pub fn place(&mut self, shards: u8) -> u8 {
+        self.is_divided |= self.address.of != shards;
+        if self.is_divided {
+            self.address = self.divide(self.address.bucket, shards);
+        }
+        self.address.shard
     }
 
     #[cold]
@@ -190,8 +277,9 @@ impl Pipeline {
     }
 
     /// Submits it again after a job without any effect, because its shard has split.
-    pub fn reroute(self, requests: &Requests, shard: ShardAddress) {
-        self.resume(requests, shard, false);
+    pub fn reroute(mut self: Box<Self>, requests: &Requests) {
+        self.renews_deadline = false;
+        self.resume(requests);
     }
 
     /// Whether its first request is a transaction across shards. Its own node runs that, and then resumes the others.
@@ -210,28 +298,27 @@ impl Pipeline {
     }
 
     /// Answers the first requests, until `run` returns no outcome. Returns the rest, if it may run now.
+    #[inline]
     pub fn answer_first(
-        mut self,
+        mut self: Box<Self>,
         requests: &Requests,
-        shard: ShardAddress,
         mut run: impl FnMut(&mut ShardRequest) -> Option<Result<(), Error>>,
-    ) -> Option<Self> {
-        while let Some(outcome) = run(self.requests.front_mut()?) {
-            let mut request = self.requests.pop_front()?;
+    ) -> Option<Box<Self>> {
+        while let Some(request) = self.requests.front_mut() {
+            let Some(outcome) = run(request) else { return Some(self) };
             request.set_outcome(outcome);
-            if request.leaves_commands() {
-                self.hold_back(request, requests, shard);
-                return None;
+            if self.answer_next(requests, true) {
+                break;
             }
-            request.answer(requests);
         }
-        Some(self)
+        self.go_on(requests, true);
+        None
     }
 
-    /// Answers the requests of the last attempt, and submits the rest. An error of the job replaces their own outcomes.
-    pub fn answer(mut self, requests: &Requests, shard: ShardAddress, result: Result<(), Error>) {
+    /// Answers the requests of the last attempt, and goes on with the rest. An error of the job replaces their own outcomes.
+    pub fn answer(mut self: Box<Self>, requests: &Requests, result: Result<(), Error>) {
         for left in (0..self.attempted()).rev() {
-            let mut request = self.requests.pop_front().expect("an attempted request stays until its answer");
+            let request = self.requests.front_mut().expect("an attempted request stays until its answer");
             match &result {
                 Ok(()) => {}
                 Err(error) if error.kind == ErrorKind::OutcomeUnknown && request.is_read() => {
@@ -241,64 +328,72 @@ impl Pipeline {
                 Err(error) => request.failure = Some(error.clone()),
             }
             if left == 0 && request.has_met_other_shard() && request.widen() {
-                self.requests.push_front(request);
-                return self.resume(requests, shard, false);
+                return self.go_on(requests, false);
             }
-            if left == 0 && request.leaves_commands() {
-                return self.hold_back(request, requests, shard);
-            }
-            request.answer(requests);
+            self.answer_next(requests, left == 0);
         }
         // A long pipeline must not time out while it makes progress. After a pause beyond the deadline, its client may have
         // written newer values elsewhere, so the rest stays late.
-        if !self.is_empty() {
-            let is_in_time = result.is_ok() && requests.local.now() < self.deadline;
-            self.resume(requests, shard, is_in_time);
-        }
+        let is_in_time = !self.is_empty() && result.is_ok() && requests.local.now() < self.deadline;
+        self.go_on(requests, is_in_time);
     }
 
-    fn hold_back(mut self, mut batch: ShardRequest, requests: &Requests, shard: ShardAddress) {
+    /// Answers the first request. Returns whether its connection has commands that must run before the next one.
+    #[inline]
+    fn answer_next(&mut self, requests: &Requests, is_last: bool) -> bool {
+        let request = self.requests.front_mut().expect("a request stays until its answer");
+        let may_go_on = is_last && request.leaves_commands();
+        request.answer(requests);
+        if let Some(lent) = request.lent {
+            self.answered.push_back(Answered { commands: request.take_step(), lent, may_go_on });
+        }
+        self.requests.pop_front();
+        may_go_on
+    }
+
+    /// Returns it to its connection if that has replies to take. Otherwise submits the rest.
+    #[inline]
+    fn go_on(mut self: Box<Self>, requests: &Requests, renews_deadline: bool) {
+        self.renews_deadline = renews_deadline;
         self.attempted = None;
-        batch.hold_back(HeldBack(Box::new((shard, self))));
-        batch.answer(requests);
-    }
-
-    /// Submits or rejects the requests that have waited for a batch.
-    pub(crate) fn release(later: HeldBack, requests: &Requests, may_run: Result<(), Error>) {
-        let (shard, pipeline): (ShardAddress, Self) =
-            *later.0.downcast().expect("only `hold_back` makes one");
-        match may_run {
-            _ if pipeline.is_empty() => {}
-            Ok(()) => pipeline.resume(requests, shard, true),
-            Err(error) => pipeline.answer(requests, shard, Err(error)),
+        if !self.answered.is_empty() {
+            self.loan.take().expect("lent commands have a lender").repay(self);
+        } else if !self.is_empty() {
+            self.resume(requests);
         }
     }
 
-    /// Submits the unanswered requests as a new job.
-    fn resume(mut self, requests: &Requests, shard: ShardAddress, renews_deadline: bool) {
+    /// Makes the unanswered requests a new job.
+    pub(crate) fn begin_job(&mut self, requests: &Requests) {
         self.attempted = None;
         self.encoding = None;
-        self.is_read = self.requests.iter().all(ShardRequest::is_read);
-        if renews_deadline {
+        self.is_read = !self.has_writes();
+        if self.renews_deadline {
             self.deadline = requests.local.now().after(self.timeout);
-        }
-        match requests.shards.get().and_then(Weak::upgrade) {
-            Some(router) => router.resume(shard, self),
-            None => self.answer(requests, shard, Err(not_running())),
         }
     }
 
-    /// Hands a new pipeline to its shard.
-    pub(crate) fn submit(self, requests: &Requests, shard: ShardAddress) {
+    /// Submits the unanswered requests from a task that may hold their replica.
+    fn resume(mut self: Box<Self>, requests: &Requests) {
+        self.begin_job(requests);
+        match requests.shards.get().and_then(Weak::upgrade) {
+            Some(router) => router.resume(self),
+            None => self.answer(requests, Err(not_running())),
+        }
+    }
+
+    /// Hands a job to its shard, from the task of its client.
+    #[inline]
+    pub(crate) fn submit(self: Box<Self>, requests: &Requests) {
         requests.local.stores.budget.serves();
         match requests.shards.get().and_then(Weak::upgrade) {
-            Some(router) => router.submit(shard, self),
-            None => self.answer(requests, shard, Err(not_running())),
+            Some(router) => router.submit(self),
+            None => self.answer(requests, Err(not_running())),
         }
     }
 
     /// Publishes the events of a forwarded job that has succeeded.
-    pub fn publish(mut self, requests: &Requests) {
+    pub fn publish(&mut self, requests: &Requests) {
         let attempted = self.attempted();
         for request in self.requests.iter_mut().take(attempted).filter(|request| request.failure.is_none()) {
             request.publish_events(requests);
@@ -321,10 +416,12 @@ impl Pipeline {
             return Ok((encoding, bytes.into()));
         }
         put_part(&mut bytes, |bytes| first.encode(bytes))?;
+        let mut has_ended = first.ends_job();
         for request in requests {
             let end = bytes.len();
             // Such a request is the first one of the next job, which reports its error.
-            if request.leaves_shard()
+            if std::mem::replace(&mut has_ended, request.ends_job())
+                || request.leaves_shard()
                 || end > JOB_BYTES
                 || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
                 || bytes.len() > JOB_BYTES
@@ -341,8 +438,9 @@ impl Pipeline {
     ///
     /// # Errors
     /// The list is invalid, or the single request is rejected.
-    pub fn decode(requests: &Requests, encoding: Encoding, mut bytes: Bytes) -> Result<Self, Error> {
-        let mut decoded = VecDeque::with_capacity(1);
+    pub fn decode(requests: &Requests, encoding: Encoding, mut bytes: Bytes) -> Result<Box<Self>, Error> {
+        let mut pipeline = Self::with_capacity(1);
+        let decoded = &mut pipeline.requests;
         match encoding {
             Encoding::Single => decoded.push_back(ShardRequest::decode(requests, bytes)?),
             Encoding::List => {
@@ -356,8 +454,9 @@ impl Pipeline {
                 }
             }
         }
-        let is_read = decoded.iter().all(ShardRequest::is_read);
-        Ok(Self { requests: decoded, encoding: Some(encoding), is_read, ..Self::new(0, Duration::ZERO) })
+        pipeline.is_read = !pipeline.has_writes();
+        pipeline.encoding = Some(encoding);
+        Ok(pipeline)
     }
 
     /// An empty response to a forwarded job.

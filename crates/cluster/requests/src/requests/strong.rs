@@ -23,7 +23,7 @@ use crate::failure::with_service;
 use crate::on_demand::{MOMENT, run_steps};
 use crate::operation::events::Events;
 use crate::operation::run::{ChangeMemory, contain};
-use crate::operation::{Channel, HeldBack, Operation, Recipient, Steps, after_run};
+use crate::operation::{Channel, Operation, Recipient, Steps, after_run};
 use crate::requests::Requests;
 use crate::requests::pipeline::{JOB_BYTES, RECEIPT_BYTES, ShardRouter};
 use crate::requests::transactor::{Progress, ShardTransactor};
@@ -43,6 +43,8 @@ pub struct ShardRequest {
     events: Events,
     /// The error of its last run.
     pub(crate) failure: Option<Error>,
+    /// Present for commands that return to their connection.
+    pub(crate) lent: Option<Lent>,
     /// Whether its client accepts a read of any replica.
     accepts_stale: bool,
     is_forwarded: bool,
@@ -53,6 +55,14 @@ pub struct ShardRequest {
     _trace: Option<Box<Trace>>,
     /// The memory of a large request of a peer. The ports count the requests of this node.
     _held: Option<Held>,
+}
+
+/// What a connection knows of its lent commands.
+#[derive(Clone, Copy)]
+pub(crate) struct Lent {
+    pub(crate) tag: u32,
+    /// Whether it has further commands that must run before the next request.
+    pub(crate) has_more: bool,
 }
 
 #[derive(Default)]
@@ -109,6 +119,28 @@ impl ShardRequest {
         Self { steps: Steps::from_buf([operation]), ..Self::default() }
     }
 
+    #[inline]
+    pub(crate) fn lent(commands: Box<dyn Operation>, position: Position, lent: Lent) -> Self {
+        Self {
+            steps: Steps::from_buf([commands]),
+            position: Some(position),
+            lent: Some(lent),
+            ..Self::default()
+        }
+    }
+
+    /// The only step of an answered request.
+    #[inline]
+    pub(crate) fn take_step(&mut self) -> Box<dyn Operation> {
+        self.steps.pop().expect("commands are a step")
+    }
+
+    /// Whether it must be the last request of its job, whatever its outcome is.
+    #[inline]
+    pub(crate) fn ends_job(&self) -> bool {
+        self.lent.is_some_and(|lent| lent.has_more)
+    }
+
     pub(crate) fn of_transaction(
         mut steps: Steps,
         conditions: Conditions,
@@ -159,17 +191,13 @@ impl ShardRequest {
     pub fn leaves_commands(&self) -> bool {
         let ([step], None) = (self.steps.as_slice(), &self.transaction) else { return false };
         match &self.failure {
+            _ if self.ends_job() => true,
             None => step.is_unfinished(),
             Some(error) => {
                 !matches!(error.kind, ErrorKind::OutcomeUnknown | ErrorKind::Unavailable)
                     && step.batch_length() > 1
             }
         }
-    }
-
-    /// Gives the requests that follow to the client of a batch that [leaves commands](Self::leaves_commands).
-    pub(crate) fn hold_back(&mut self, later: HeldBack) {
-        self.steps.first_mut().expect("a batch is a step").hold_back(later);
     }
 
     /// Decodes a request that a peer has forwarded.
@@ -474,9 +502,12 @@ impl ShardRequest {
         }
     }
 
+    #[inline]
     pub(crate) fn publish_events(&mut self, requests: &Requests) {
-        requests.publish(Some(&self.events));
-        self.steps.iter_mut().for_each(|step| requests.publish(step.take_events().as_ref()));
+        requests.publish(Some(&self.events).filter(|events| !events.is_empty()));
+        for step in &mut self.steps {
+            requests.publish(step.take_events().as_ref());
+        }
     }
 }
 

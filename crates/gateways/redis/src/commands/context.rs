@@ -39,8 +39,8 @@ impl Context for Session {
         Box::pin(cluster::keys_in_slot(self, slot, count))
     }
 
-    fn now_ms(&self) -> u64 {
-        self.node.wall_ms()
+    fn now_us(&self) -> u64 {
+        slipring_node::Internals::of(&self.node).distinct_us(self.node.wall_ms())
     }
 
     fn write_acks(&self) -> WriteAcks {

@@ -15,7 +15,7 @@ use slipring_tasks::run_for;
 
 use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, acl, argument};
-use crate::executor::EXECUTOR;
+use crate::executor;
 use crate::executor::batch::{Batch, CallKind};
 use crate::executor::message::{Lookups, Step, Task};
 use crate::executor::replies::Response;
@@ -304,7 +304,7 @@ async fn run(
     let key = argument(&words, 0);
     let is_read = matches!(step, Step::Read);
     let batch = Batch::of(CallKind::of(Task::Transfer(step), is_read), &words);
-    let responses = session.node.call(&EXECUTOR, bucket, key.clone(), batch, session.choices.options).await;
+    let responses = executor::call(&session.node, bucket, key.clone(), batch, session.choices.options).await;
     // The session reports only the keys of the selected bucket.
     if bucket != session.bucket {
         session.server.tracking.written(bucket, &key, None);

@@ -19,7 +19,7 @@ use super::function_scope::{self, Authority, Copies, Edit, Removal, Scope, Store
 use super::row::{Row, family, row};
 use super::scripts::{self, KILLS, READ, RUNS, WRITTEN};
 use super::{argument, help_row, shown, too_many, word};
-use crate::executor::EXECUTOR;
+use crate::executor;
 use crate::executor::batch::{Batch, CallKind};
 use crate::executor::message::{Details, Script, Task};
 use crate::executor::replies::Response;
@@ -303,7 +303,7 @@ impl<'r> Records<'r> {
         let is_read = matches!(task, Task::ReadFunctions { .. });
         let batch = Batch::of(CallKind::of(task, is_read), &[]);
         let key = Bytes::from_static(OWN_RECORD_KEY);
-        let call = self.node.call(&EXECUTOR, bucket, key, batch, self.options);
+        let call = executor::call(self.node, bucket, key, batch, self.options);
         Response::only(call.await).map_err(|error| error_text(&error))
     }
 

@@ -113,12 +113,12 @@ const LOADS: u64 = ADMIN | NOSCRIPT | NO_ASYNC_LOADING;
 const SLEEP_SECONDS_MAX: f64 = 60.0;
 
 fn time(context: &mut dyn Context, _command: &[Bytes]) {
-    let now_ms = context.now_ms();
-    context.writer().bulks(&[&*Digits::unsigned(now_ms / 1000), &*Digits::unsigned(now_ms % 1000 * 1000)]);
+    let now_us = context.now_us();
+    context.writer().bulks(&[&*Digits::unsigned(now_us / 1_000_000), &*Digits::unsigned(now_us % 1_000_000)]);
 }
 
 fn time_in_seconds(context: &mut dyn Context, _command: &[Bytes]) {
-    let now = context.now_ms() / 1000;
+    let now = context.now_us() / 1_000_000;
     context.writer().integer(now as i64);
 }
 

@@ -14,7 +14,7 @@ use slipring_node::{CallOptions, Internals, Node, Region};
 
 use super::row::{Row, row};
 use super::{SYNTAX, functions, word};
-use crate::executor::EXECUTOR;
+use crate::executor;
 use crate::executor::batch::{Batch, CallKind};
 use crate::executor::local::values;
 use crate::executor::message::{Step, Task};
@@ -197,7 +197,7 @@ async fn dump(node: &Node, bucket: BucketId, key: &Bytes) -> Result<Option<(Byte
     // One transaction reads both, or the file could pair the value of one write with the expiry of another.
     let batch = Batch::of(CallKind::of(Task::Transfer(Step::Read), true), std::slice::from_ref(key));
     let response =
-        Response::only(node.call(&EXECUTOR, bucket, key.clone(), batch, CallOptions::default()).await)?;
+        Response::only(executor::call(node, bucket, key.clone(), batch, CallOptions::default()).await)?;
     let mut values = values(&response.reply).map_err(|text| Error::new(ErrorKind::Invalid, text))?;
     Ok(values.pop().flatten().map(|payload| (payload, response.lookups.expires_at)))
 }

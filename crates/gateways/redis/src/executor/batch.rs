@@ -17,6 +17,9 @@ use crate::spec::Spec;
 
 /// A batch with a second command gets room for so many more.
 const USUAL_COMMANDS: usize = 15;
+/// An idle connection keeps the room for this many commands and words in a batch.
+const COMMANDS_KEPT: usize = 16;
+const WORDS_KEPT: usize = 64;
 
 static PLAIN_COMMAND: Task = Task::PLAIN_COMMAND;
 
@@ -116,6 +119,36 @@ impl OpenBatch {
         self.entries.iter_mut().map(|entry| &mut entry.call)
     }
 
+    /// Closes the batch, and leaves this one empty. The memory of an `earlier` batch serves again, unless a request still has it.
+    #[inline]
+    pub(crate) fn close_into(&mut self, earlier: &mut Option<Batch>) -> Batch {
+        let closed = match earlier.as_mut().and_then(|earlier| {
+            Some((Arc::get_mut(&mut earlier.all)?, &mut earlier.range, &mut earlier.is_read))
+        }) {
+            Some((all, range, is_read)) => {
+                *range = 0..self.len();
+                *is_read = self.is_read();
+                std::mem::swap(all, self);
+                self.clear();
+                earlier.as_ref().expect("it has just been filled")
+            }
+            None => earlier.insert(std::mem::take(self).close()),
+        };
+        closed.clone()
+    }
+
+    /// Drops all commands, whose words pin the input of their connection.
+    #[inline]
+    fn clear(&mut self) {
+        if self.entries.capacity() > COMMANDS_KEPT || self.words.capacity() > WORDS_KEPT {
+            *self = Self::default();
+        }
+        self.words.truncate(0);
+        self.entries.clear();
+        self.bytes = 0;
+        self.has_write = false;
+    }
+
     pub(crate) fn close(self) -> Batch {
         Batch { range: 0..self.len(), is_read: self.is_read(), all: Arc::new(self) }
     }
@@ -126,6 +159,13 @@ impl Batch {
         let mut batch = OpenBatch::default();
         batch.push(call, words.iter().cloned());
         batch.close()
+    }
+
+    /// Drops its commands, and keeps the memory. Returns `false` if a request still has them.
+    #[inline]
+    pub(crate) fn release(&mut self) -> bool {
+        self.range = 0..0;
+        Arc::get_mut(&mut self.all).map(OpenBatch::clear).is_some()
     }
 
     /// Some of its commands.

@@ -7,10 +7,12 @@
 //! Invariant: each reply belongs to a run whose changes were kept, and an error reply to one whose changes were all dropped.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use slipring_model::{Error, Position};
 use slipring_service::keyspace::{BatchLimits, Keyspace, Setback, Transactor};
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::replies::Replies;
@@ -23,21 +25,33 @@ const QUORUM_REPLY_BYTES: usize = 64 * 1024;
 const SHARD_STEPS_MAX: u64 = 32 * 1024;
 /// A shard reads its clock once in so many steps.
 const STEPS_PER_READING: u64 = 64;
+/// A command with a reply of this size may have taken long, even with few steps.
+const LONG_REPLY_BYTES: usize = 64 * 1024;
+/// A shorter running time does not travel to the slow log.
+const REPORTED_TIME_MIN: Duration = Duration::from_micros(100);
 /// The keys that are prefetched together.
 const PREFETCH_KEYS: usize = 32;
 
 /// Runs the first commands as one transaction, which fails as a whole.
-pub(super) fn in_one_transaction(batch: &Batch, keys: &Keyspace<'_>) -> Result<Replies, Error> {
-    let mut replies = Replies::with_capacity(batch.len());
+pub(super) fn in_one_transaction(
+    batch: &Batch,
+    keys: &Keyspace<'_>,
+    replies: &mut Replies,
+) -> Result<(), Error> {
+    replies.reserve(batch.len());
     let mut must_end =
         |replies: &Replies| keys.steps() >= QUORUM_STEPS_MAX || replies.bytes() >= QUORUM_REPLY_BYTES;
-    run_commands(batch, 0..batch.len(), keys, &mut replies, &mut must_end)?;
-    Ok(replies)
+    run_commands(batch, 0..batch.len(), keys, replies, &mut must_end)
 }
 
 /// Runs the first commands, each with an outcome of its own.
-pub(super) fn in_shard(batch: &Batch, limits: BatchLimits<'_>, shard: &mut dyn Transactor) -> Replies {
-    let mut replies = Replies::with_capacity(batch.len());
+pub(super) fn in_shard(
+    batch: &Batch,
+    limits: BatchLimits<'_>,
+    shard: &mut dyn Transactor,
+    replies: &mut Replies,
+) {
+    replies.reserve(batch.len());
     let mut is_one_by_one = false;
     // The index of a command that has failed behind others.
     let mut failed = None;
@@ -62,13 +76,13 @@ pub(super) fn in_shard(batch: &Batch, limits: BatchLimits<'_>, shard: &mut dyn T
                 next_reading = keys.steps() + STEPS_PER_READING;
                 (limits.is_time_over)()
             };
-            run_commands(batch, first..end, keys, &mut replies, &mut must_end)?;
+            run_commands(batch, first..end, keys, replies, &mut must_end)?;
             has_ended = true;
             Ok(replies.bytes())
         });
         let reached = replies.len();
         match result {
-            Ok(()) if reached < end => return replies,
+            Ok(()) if reached < end => return,
             Ok(()) => {}
             Err(setback) => {
                 replies.truncate(first);
@@ -76,7 +90,7 @@ pub(super) fn in_shard(batch: &Batch, limits: BatchLimits<'_>, shard: &mut dyn T
                     failed = Some(reached);
                     continue;
                 }
-                let Setback::Rejected(error) = setback else { return replies };
+                let Setback::Rejected(error) = setback else { return };
                 if reached > first + 1 {
                     is_one_by_one = true;
                     continue;
@@ -86,7 +100,7 @@ pub(super) fn in_shard(batch: &Batch, limits: BatchLimits<'_>, shard: &mut dyn T
             }
         }
         if replies.len() == batch.len() || replies.bytes() >= limits.reply_bytes || (limits.is_time_over)() {
-            return replies;
+            return;
         }
     }
 }
@@ -100,6 +114,7 @@ fn run_commands(
     must_end: &mut dyn FnMut(&Replies) -> bool,
 ) -> Result<(), Error> {
     let mut requests = batch.requests_in(range);
+    let mut last_reading = Instant::now();
     for count in 0.. {
         if count % PREFETCH_KEYS == 0 && requests.len() > 1 && !keys.merges {
             let next = requests.clone().take(PREFETCH_KEYS);
@@ -111,7 +126,20 @@ fn run_commands(
         let Some(request) = requests.next() else { break };
         // A quorum bucket has only this transaction, so a script must not delay the later commands either.
         let shares_transaction = count > 0 || keys.merges && requests.len() > 0;
+        let steps_before = keys.steps();
+        let bytes_before = replies.bytes();
         super::run(request, shares_transaction, keys, replies)?;
+        // A brief command is not worth a reading of the clock, so the next long one gets its time too.
+        if keys.steps() >= steps_before + STEPS_PER_READING
+            || replies.bytes() >= bytes_before + LONG_REPLY_BYTES
+            || request.call.is_script()
+        {
+            let began = std::mem::replace(&mut last_reading, Instant::now());
+            let ran = last_reading.saturating_duration_since(began);
+            if ran >= REPORTED_TIME_MIN {
+                replies.note_time(ran.as_micros() as u64);
+            }
+        }
         if requests.len() == 0 || must_end(replies) {
             break;
         }

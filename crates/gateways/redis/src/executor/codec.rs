@@ -4,7 +4,7 @@
 //! if no request needs it.
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Position, record_name};
 
 use super::batch::{Batch, CallKind, OpenBatch};
@@ -131,23 +131,29 @@ pub(super) fn encode_replies(replies: &Replies, out: &mut Vec<u8>) {
         put(&(reply.lookups, blocked, messages, denied, version), out);
     }
     let all = replies.iter().map(|reply| reply.details.unwrap_or(&none));
-    let has_effects = all.clone().any(|details| !details.effects.is_empty());
+    let has_times = all.clone().any(|details| details.ran_us > 0);
+    let has_effects = has_times || all.clone().any(|details| !details.effects.is_empty());
     if has_effects || all.clone().any(|details| !details.calls.is_empty() || details.unsent.is_some()) {
         for Details { calls, trace, unsent, .. } in all.clone() {
             put(&(calls, trace, unsent), out);
         }
     }
     if has_effects {
-        for details in all {
+        for details in all.clone() {
             put(&details.effects, out);
+        }
+    }
+    if has_times {
+        for details in all {
+            put(&details.ran_us, out);
         }
     }
 }
 
-pub(super) fn decode_replies(bytes: &[u8]) -> Result<Replies, Error> {
+pub(super) fn decode_replies(bytes: &[u8], replies: &mut Replies) -> Result<(), Error> {
     let mut rest = bytes.strip_prefix(&[VERSION]).ok_or_else(malformed)?;
     let count: usize = take(&mut rest)?;
-    let mut replies = Replies::with_capacity(count.min(USUAL_REPLIES));
+    replies.reserve(count.min(USUAL_REPLIES));
     for _ in 0..count {
         replies.buffer.extend_from_slice(take(&mut rest)?);
         let lookups = take(&mut rest)?;
@@ -158,7 +164,7 @@ pub(super) fn decode_replies(bytes: &[u8]) -> Result<Replies, Error> {
         replies.end_reply(lookups, details);
     }
     if rest.is_empty() {
-        return Ok(replies);
+        return Ok(());
     }
     for details in replies.details_mut() {
         let details = details.get_or_insert_default();
@@ -169,38 +175,13 @@ pub(super) fn decode_replies(bytes: &[u8]) -> Result<Replies, Error> {
             details.get_or_insert_default().effects = take(&mut rest)?;
         }
     }
+    if !rest.is_empty() {
+        for details in replies.details_mut() {
+            details.get_or_insert_default().ran_us = take(&mut rest)?;
+        }
+    }
     replies.recount();
-    Ok(replies)
-}
-
-// Each service's messages need these traits, although nodes call the functions above.
-
-impl Serialize for Batch {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut bytes = Vec::new();
-        encode_batch(self, &mut bytes);
-        serializer.serialize_bytes(&bytes)
-    }
-}
-
-impl<'d> Deserialize<'d> for Batch {
-    fn deserialize<D: Deserializer<'d>>(deserializer: D) -> Result<Self, D::Error> {
-        decode_batch(&Bytes::deserialize(deserializer)?, None).map_err(serde::de::Error::custom)
-    }
-}
-
-impl Serialize for Replies {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut bytes = Vec::new();
-        encode_replies(self, &mut bytes);
-        serializer.serialize_bytes(&bytes)
-    }
-}
-
-impl<'d> Deserialize<'d> for Replies {
-    fn deserialize<D: Deserializer<'d>>(deserializer: D) -> Result<Self, D::Error> {
-        decode_replies(&Bytes::deserialize(deserializer)?).map_err(serde::de::Error::custom)
-    }
+    Ok(())
 }
 
 fn put(value: &impl Serialize, out: &mut Vec<u8>) {
@@ -228,6 +209,12 @@ mod tests {
     /// `+OK` with seven hits, as every release sends it.
     const ONE_REPLY: &[u8] = b"\x01\x01\x05+OK\r\n\x07\0\0\0\0\0\0";
 
+    fn decoded(bytes: &[u8]) -> Replies {
+        let mut replies = Replies::default();
+        decode_replies(bytes, &mut replies).unwrap();
+        replies
+    }
+
     #[test]
     fn batch_has_the_encoding_of_the_last_release_and_points_into_its_message() {
         let message = Bytes::from_static(TWO_COMMANDS);
@@ -247,18 +234,19 @@ mod tests {
 
     #[test]
     fn trailer_of_replies_is_optional_for_sender_and_receiver() {
-        let mut replies = decode_replies(ONE_REPLY).unwrap();
+        let mut replies = decoded(ONE_REPLY);
         let reply = replies.get(0).unwrap();
         assert_eq!((reply.bytes, reply.lookups.hits, reply.details.is_none()), (&b"+OK\r\n"[..], 7, true));
 
         let calls = vec![ScriptCall { name: "get".into(), count: 2, failed: 1, rejected: 0 }];
         replies.truncate(0);
         replies.buffer.extend(b"+OK\r\n");
-        let details = Details { calls: calls.clone(), ..Details::default() };
+        let details = Details { calls: calls.clone(), ran_us: 9, ..Details::default() };
         replies.end_reply(Lookups { hits: 7, ..Lookups::default() }, Some(Box::new(details)));
         let mut message = Vec::new();
         encode_replies(&replies, &mut message);
         assert!(message.starts_with(ONE_REPLY));
-        assert_eq!(decode_replies(&message).unwrap().take(0).unwrap().details.calls, calls);
+        let details = decoded(&message).take(0).unwrap().details;
+        assert_eq!((details.calls, details.ran_us), (calls, 9));
     }
 }

@@ -149,8 +149,14 @@ impl Host<'_> {
             }
             Ok(Body::Keyless(run)) => {
                 let slot_keys = self.slot_keys(spec, words)?;
-                let now_ms = self.keys.context.now_ms;
-                run.run_in_script(self.script, self.table.catalogue, now_ms, slot_keys, words, sink);
+                run.run_in_script(
+                    self.script,
+                    self.table.catalogue,
+                    self.keys.context,
+                    slot_keys,
+                    words,
+                    sink,
+                );
             }
             Ok(Body::Publish(kind)) => self.publish(words, *kind, sink)?,
             Err(rejection) => {

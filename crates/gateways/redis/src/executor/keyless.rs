@@ -47,8 +47,8 @@ pub(crate) trait Context: Send {
     /// The visible keys of a slot. The search may end after `count` of them.
     fn keys_in_slot(&mut self, slot: Slot, count: usize) -> BoxFuture<'_, Result<Vec<Bytes>, Error>>;
 
-    /// The Unix time in milliseconds.
-    fn now_ms(&self) -> u64;
+    /// The Unix time in microseconds. No two commands or scripts on one node get the same.
+    fn now_us(&self) -> u64;
 
     fn write_acks(&self) -> WriteAcks;
 
@@ -91,7 +91,7 @@ struct InScript<'s> {
     script: &'s Script,
     /// The commands until the node has started.
     built_in: &'static Catalogue,
-    now_ms: u64,
+    clock: slipring_service::Context,
     /// The keys of the slot that the command names. They are read in advance, because a keyspace is not `Send`.
     slot_keys: Vec<Bytes>,
     writer: Writer,
@@ -102,13 +102,13 @@ impl Keyless {
         self,
         script: &Script,
         built_in: &'static Catalogue,
-        now_ms: u64,
+        clock: slipring_service::Context,
         slot_keys: Vec<Bytes>,
         words: &[Bytes],
         sink: &mut Sink<'_>,
     ) {
         let writer = Writer { out: std::mem::take(sink.out), is_resp3: sink.is_resp3, ..Writer::default() };
-        let mut context = InScript { script, built_in, now_ms, slot_keys, writer };
+        let mut context = InScript { script, built_in, clock, slot_keys, writer };
         match self {
             Self::Now(run) => run(&mut context, words),
             Self::Wait(run) => {
@@ -149,8 +149,11 @@ impl Context for InScript<'_> {
         Box::pin(ready(Ok(std::mem::take(&mut self.slot_keys))))
     }
 
-    fn now_ms(&self) -> u64 {
-        self.now_ms
+    fn now_us(&self) -> u64 {
+        self.script.time.now_us(self.clock, |now_ms| {
+            let node = self.script.node.handle.as_ref().and_then(slipring_node::WeakNode::upgrade);
+            node.map_or(now_ms * 1000, |node| slipring_node::Internals::of(&node).distinct_us(now_ms))
+        })
     }
 
     fn write_acks(&self) -> WriteAcks {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::batch::{Batch, CallKind};
 use super::message::Task;
 use super::replies::Response;
-use super::{EXECUTOR, RETRY_INTERVAL, TABLE};
+use super::{RETRY_INTERVAL, TABLE};
 use crate::spec::flags::{BLOCKING, READONLY};
 
 /// The commands of the handles. Each uses only the key that is its first argument.
@@ -72,7 +72,7 @@ pub async fn run_command(
         };
         let batch = Batch::of(CallKind::of(task, spec.has(READONLY)), &words);
         // The node would also demand the permissions of `GET` or `SET`.
-        let call = with_all_rights(|| node.call(&EXECUTOR, bucket, key.clone(), batch, options));
+        let call = with_all_rights(|| super::call(node, bucket, key.clone(), batch, options));
         let response = Response::only(call.await)?;
         let left = response.details.blocked.and_then(|(limit_ms, _)| {
             Duration::from_millis(limit_ms).min(wait_max).checked_sub(began.elapsed())

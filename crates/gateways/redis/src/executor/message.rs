@@ -8,6 +8,7 @@ use slipring_node::{Node, SubscriberCounter, Topic, WeakNode};
 use slipring_service::keyspace::Waiter;
 
 use super::effects::Effect;
+use super::script_time::ScriptTime;
 use crate::server::running::{KillSwitch, Owner};
 use crate::spec::catalogue::Catalogue;
 
@@ -89,6 +90,8 @@ pub(crate) struct Script {
     pub(crate) node: ScriptNode,
     #[serde(skip)]
     pub(crate) kill_switch: KillSwitch,
+    #[serde(skip)]
+    pub(crate) time: ScriptTime,
 }
 
 impl Script {
@@ -150,6 +153,8 @@ pub(crate) struct Details {
     pub(crate) unsent: Option<Box<Unsent>>,
     /// The effects on the named keys, as far as they were wanted and are known.
     pub(crate) effects: Vec<(Bytes, Effect)>,
+    /// The microseconds for which it has run, or 0 if it was brief.
+    pub(crate) ran_us: u64,
 }
 
 /// The place where a popped element waits until its reply has left.

@@ -11,6 +11,8 @@ use crate::write::Counts;
 
 /// The room that a reply begins with. Most need no more.
 const USUAL_REPLY_BYTES: usize = 32;
+/// The most bytes of a buffer that waits for later replies.
+const BYTES_KEPT: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Replies {
@@ -42,11 +44,28 @@ pub(crate) struct Response {
 }
 
 impl Replies {
-    pub(super) fn with_capacity(count: usize) -> Self {
-        Self {
-            buffer: Vec::with_capacity(USUAL_REPLY_BYTES * (count + 1)),
-            replies: SmallVec::with_capacity(count),
-            detail_bytes: 0,
+    /// Makes room for the usual replies to some commands.
+    #[inline]
+    pub(super) fn reserve(&mut self, count: usize) {
+        self.buffer.reserve(USUAL_REPLY_BYTES * (count + 1));
+        self.replies.reserve(count);
+    }
+
+    /// Removes all replies, and keeps the memory of a few short ones.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        if self.buffer.capacity() > BYTES_KEPT {
+            *self = Self::default();
+        }
+        self.buffer.clear();
+        self.replies.clear();
+        self.detail_bytes = 0;
+    }
+
+    /// Notes how long the last command has run.
+    pub(super) fn note_time(&mut self, ran_us: u64) {
+        if let Some(last) = self.replies.last_mut() {
+            last.details.get_or_insert_default().ran_us = ran_us;
         }
     }
 

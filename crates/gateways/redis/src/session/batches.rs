@@ -1,7 +1,8 @@
 //! The batches of a pipeline: commands that go to the executor as one request, and whose replies return in one buffer.
 //!
 //! The commands of a batch have one shard or one hash tag, and run in order. The executor may answer only the first ones. The connection
-//! sends the others once it has taken those replies, and the later requests for their shard are held back until then.
+//! sends the others once it has taken those replies, and the later requests for their shard wait until then.
+//! A connection uses its batches again, with their buffers.
 //!
 //! Invariant: each command runs at most once. If a batch fails as a whole without effect, its commands run again one by one, so that the
 //! error of one is not that of the others. A shard does that by itself, unless it lacks a record.
@@ -11,13 +12,12 @@ use std::mem::take;
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, limits, planted};
 use slipring_node::{
-    Address, BatchAnswer, CallOptions, HeldBack, Internals, Mailbox, RequestDelivery as Delivery,
-    begin_sequence, release_held_back, submit_to_batch,
+    Address, CallOptions, CommandsOutcome, Internals, Mailbox, Remainder, RequestDelivery as Delivery,
+    Returned, begin_sequence, lend_commands, submit_commands, take_returned, try_take_returned,
 };
 
 use super::rules::KeyGroup;
 use super::{SMALL_BYTES, Session};
-use crate::executor::EXECUTOR;
 use crate::executor::batch::{Batch, CallKind, OpenBatch};
 use crate::executor::replies::{Replies, Response};
 
@@ -26,10 +26,10 @@ const QUORUM_COMMANDS_MAX: usize = 64;
 /// A batch takes no more commands once it has so many bytes.
 const BYTES_MAX: usize = 256 * 1024;
 /// An idle connection keeps the memory for so many batches.
-const BATCHES_KEPT: usize = 8;
+const BATCHES_KEPT: usize = 16;
 
 /// The index of a batch in its pipeline.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct BatchId(u32);
 
 /// The request that follows a batch.
@@ -50,12 +50,17 @@ pub(super) enum NextReply {
 /// The batches of one pipeline.
 #[derive(Default)]
 pub(super) struct Batches {
+    /// The first `used` ones belong to the pipeline, and the others wait for later commands.
     all: Vec<PendingBatch>,
+    used: usize,
     /// The batches that take more commands: one for each shard, or a single one in a quorum bucket.
     open: Vec<BatchId>,
-    mailbox: Mailbox<BatchAnswer<Replies>>,
+    /// For the replies of quorum buckets.
+    mailbox: Mailbox<Replies>,
 }
 
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct PendingBatch {
     pub(super) id: BatchId,
     /// Whether it takes the string commands on a hot key, and stays open beside those on other keys.
@@ -72,7 +77,10 @@ pub(super) struct PendingBatch {
     answered: usize,
     /// The number of commands in the last attempt.
     sent: usize,
-    answer: Option<Delivery<BatchAnswer<Replies>>>,
+    /// Whether a shard has the last attempt.
+    is_lent: bool,
+    /// The last attempt in a quorum bucket, until it is answered.
+    answer: Option<Delivery<Replies>>,
     /// The replies of the last attempt. The first ones, up to `written`, have left.
     replies: Replies,
     written: usize,
@@ -82,7 +90,8 @@ pub(super) struct PendingBatch {
     failure: Option<Error>,
     /// Whether the commands must run one by one.
     is_divided: bool,
-    held_back: Option<HeldBack>,
+    /// The pipeline of its shard, if that waits for the next attempt.
+    pipeline: Option<Returned>,
 }
 
 impl PendingBatch {
@@ -102,26 +111,31 @@ impl PendingBatch {
         self.commands().part(self.answered..self.answered + self.sent)
     }
 
-    fn receive(&mut self, answer: Result<BatchAnswer<Replies>, Error>) {
-        let BatchAnswer { result, held_back } = answer.unwrap_or_else(|error| Err(error).into());
-        self.held_back = self.held_back.take().or(held_back);
-        // Otherwise, later requests for the shard may have run already.
-        let keeps_order = !self.is_for_shard || self.held_back.is_some();
+    fn is_finished(&self) -> bool {
+        self.answered == self.commands().len()
+    }
+
+    /// Notes the outcome of the last attempt, whose replies are in `replies`. Returns the memory that they take.
+    ///
+    /// Without `may_go_on`, later requests for the shard may have run already.
+    #[inline]
+    fn receive(&mut self, CommandsOutcome { result, may_go_on }: CommandsOutcome) -> usize {
+        self.written = 0;
+        let count = self.replies.len();
         match result {
-            Ok(replies)
-                if replies.len() == self.sent || keeps_order && (1..self.sent).contains(&replies.len()) =>
-            {
-                self.answered += replies.len();
-                self.counted_bytes = replies.bytes();
-                self.replies = replies;
-                self.written = 0;
+            Ok(()) if count == self.sent || may_go_on && (1..self.sent).contains(&count) => {
+                self.answered += count;
+                self.counted_bytes = self.replies.bytes();
+                return self.counted_bytes;
             }
-            Err(error) if self.sent > 1 && keeps_order && !is_shared(&error) => self.is_divided = true,
+            Err(error) if self.sent > 1 && may_go_on && !is_shared(&error) => self.is_divided = true,
             failed => {
                 self.answered += self.sent;
                 self.failure = Some(failed.err().unwrap_or_else(Response::missing));
             }
         }
+        self.replies.clear();
+        0
     }
 
     /// Moves past a reply. Returns the memory that is free now.
@@ -131,8 +145,17 @@ impl PendingBatch {
         if self.written < self.replies.len() {
             return 0;
         }
-        self.replies = Replies::default();
+        self.replies.clear();
         take(&mut self.counted_bytes)
+    }
+
+    /// Lets go of the input of its connection, once all its replies have left.
+    #[inline]
+    fn release(&mut self) {
+        assert!(!self.is_lent && self.pipeline.is_none(), "a batch ends with its last reply");
+        self.key = Bytes::new();
+        self.failure = None;
+        self.closed.take_if(|closed| !closed.release());
     }
 }
 
@@ -144,7 +167,7 @@ impl Batches {
 
     /// The number of batches with a command that only reads.
     pub(super) fn reading(&self) -> usize {
-        self.all.iter().filter(|batch| batch.has_read).count()
+        self.all.iter().take(self.used).filter(|batch| batch.has_read).count()
     }
 
     #[inline]
@@ -159,7 +182,7 @@ impl Batches {
 
     /// Marks the newest batch as that of a hot key.
     pub(super) fn mark_hot(&mut self) {
-        if let Some(batch) = self.all.last_mut() {
+        if let Some(batch) = self.used.checked_sub(1).and_then(|last| self.all.get_mut(last)) {
             batch.is_hot = true;
         }
     }
@@ -168,9 +191,10 @@ impl Batches {
     #[inline]
     pub(super) fn clear(&mut self) {
         assert!(self.open.is_empty(), "an open batch has a pending reply");
-        if !self.all.is_empty() {
-            self.all.clear();
-            self.all.shrink_to(BATCHES_KEPT);
+        self.all.iter_mut().take(take(&mut self.used)).for_each(PendingBatch::release);
+        if self.all.len() > BATCHES_KEPT {
+            self.all.truncate(BATCHES_KEPT);
+            self.all.shrink_to_fit();
         }
     }
 
@@ -218,28 +242,26 @@ impl Session {
             return batch.id;
         }
         let next = if call.is_script() && !call.is_read { Next::WritingScript } else { Next::Other };
-        self.submit_open(next, |batch| !batch.is_for_shard || batch.group == group);
-        let id = BatchId(self.pipeline.batches.all.len() as u32);
-        self.pipeline.batches.open.push(id);
-        self.pipeline.batches.all.push(PendingBatch {
-            id,
-            is_hot: false,
-            is_for_shard: self.rules.grouping.keeps_order(),
-            has_read: false,
-            key: key.cloned().unwrap_or_default(),
-            group,
-            open: OpenBatch::default(),
-            closed: None,
-            answered: 0,
-            sent: 0,
-            answer: None,
-            replies: Replies::default(),
-            written: 0,
-            counted_bytes: 0,
-            failure: None,
-            is_divided: false,
-            held_back: None,
-        });
+        if self.pipeline.batches.has_open() {
+            self.submit_open(next, |batch| !batch.is_for_shard || batch.group == group);
+        }
+        let batches = &mut self.pipeline.batches;
+        let id = BatchId(batches.used as u32);
+        if batches.used == batches.all.len() {
+            // Most connections never have a second one.
+            batches.all.reserve_exact(usize::from(batches.used == 0));
+            batches.all.push(PendingBatch { id, ..PendingBatch::default() });
+        }
+        batches.used += 1;
+        batches.open.push(id);
+        let batch = batches.get(id);
+        batch.is_hot = false;
+        batch.is_for_shard = self.rules.grouping.keeps_order();
+        batch.has_read = false;
+        batch.key = key.cloned().unwrap_or_default();
+        batch.group = group;
+        batch.answered = 0;
+        batch.is_divided = false;
         id
     }
 
@@ -273,11 +295,10 @@ impl Session {
         let Batches { all, mailbox, .. } = &mut pipeline.batches;
         let batch = all.get_mut(id.0 as usize).expect("the batch was open");
         pipeline.in_flight.has_submitted = true;
-        let commands = take(&mut batch.open).close();
+        let commands = batch.open.close_into(&mut batch.closed);
         batch.sent = commands.len();
-        batch.closed = Some(commands.clone());
         if let Err(error) = self.staleness.check_batch(&self.node, &commands) {
-            batch.answer = Some(Delivery::Ready(Err(error)));
+            batch.receive(CommandsOutcome { result: Err(error), may_go_on: !batch.is_for_shard });
             return;
         }
         // The only copy runs its requests one after another, so its scripts would use up the timeouts of other requests.
@@ -296,7 +317,14 @@ impl Session {
             position,
             options: &self.choices.options,
         };
-        batch.answer = Some(submit_to_batch(&mut pipeline.requests, mailbox, &EXECUTOR, address, commands));
+        if batch.is_for_shard {
+            match lend_commands(&mut pipeline.requests, address, id.0, commands) {
+                Ok(()) => batch.is_lent = true,
+                Err(error) => _ = batch.receive(CommandsOutcome { result: Err(error), may_go_on: false }),
+            }
+            return;
+        }
+        batch.answer = Some(submit_commands(&mut pipeline.requests, mailbox, address, commands));
         if delays_others && next == Next::Other {
             pipeline.requests.run();
         }
@@ -306,10 +334,18 @@ impl Session {
     #[inline]
     pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> NextReply {
         let Batches { all, mailbox, .. } = &mut self.pipeline.batches;
-        if let Some(PendingBatch { answer: Some(Delivery::Posted(ticket)), .. }) = all.get_mut(id.0 as usize)
-        {
-            let Some(answer) = mailbox.try_take(ticket) else { return NextReply::Missing };
-            self.receive(id, answer);
+        match all.get_mut(id.0 as usize) {
+            Some(PendingBatch { is_lent: true, .. }) => {
+                let Some(returned) = try_take_returned(&self.pipeline.requests) else {
+                    return NextReply::Missing;
+                };
+                self.take_back_batches(returned);
+            }
+            Some(PendingBatch { answer: Some(Delivery::Posted(ticket)), .. }) => {
+                let Some(answer) = mailbox.try_take(ticket) else { return NextReply::Missing };
+                self.receive(id, answer);
+            }
+            _ => {}
         }
         let batch = self.pipeline.batches.get(id);
         let next = match batch.replies.get(batch.written) {
@@ -333,34 +369,83 @@ impl Session {
 
     /// Waits for the answer to the last attempt of a batch, or makes another attempt.
     pub(super) async fn wait_for_batch(&mut self, id: BatchId) {
-        let batch = self.pipeline.batches.get(id);
-        let answer = match batch.answer.take() {
-            Some(answer) => answer.wait(&self.pipeline.batches.mailbox).await,
-            None => Box::pin(self.attempt_again(id)).await,
-        };
-        self.receive(id, answer);
+        if !self.pipeline.batches.get(id).is_for_shard {
+            let answer = match self.pipeline.batches.get(id).answer.take() {
+                Some(answer) => answer.wait(&self.pipeline.batches.mailbox).await,
+                None => Box::pin(self.attempt_again(id)).await,
+            };
+            return self.receive(id, answer);
+        }
+        if !self.pipeline.batches.get(id).is_lent {
+            self.lend_again(id);
+        }
+        while self.pipeline.batches.get(id).is_lent {
+            match take_returned(&self.pipeline.requests).await {
+                Ok(returned) => self.take_back_batches(returned),
+                Err(error) => {
+                    let batch = self.pipeline.batches.get(id);
+                    batch.is_lent = false;
+                    batch.is_divided = false;
+                    batch.sent = batch.commands().len() - batch.answered;
+                    batch.receive(CommandsOutcome { result: Err(error), may_go_on: false });
+                }
+            }
+        }
     }
 
-    /// The request batch takes no request while it has unanswered ones, so a further attempt goes alone.
-    async fn attempt_again(&mut self, id: BatchId) -> Result<BatchAnswer<Replies>, Error> {
+    /// Takes the outcomes of the batches in a pipeline. That goes on at once, unless its last batch has commands left.
+    fn take_back_batches(&mut self, mut returned: Returned) {
+        let pipeline = &mut self.pipeline;
+        while let Some(tag) = returned.next_tag() {
+            let batch = pipeline.batches.get(BatchId(tag));
+            let outcome = returned.take_outcome::<Batch, _>(&mut pipeline.requests, &mut batch.replies);
+            batch.is_lent = false;
+            pipeline.value_bytes += batch.receive(outcome);
+            if !batch.is_finished() {
+                assert!(returned.next_tag().is_none(), "nothing runs behind unanswered commands");
+                batch.pipeline = Some(returned);
+                return;
+            }
+        }
+        let may_run = if returned.has_writes() { self.staleness.check_write(&self.node) } else { Ok(()) };
+        returned.resume::<Batch, _>(&mut pipeline.requests, None, may_run);
+    }
+
+    /// Sends the unanswered commands of a batch to their shard, ahead of its later requests.
+    #[cold]
+    fn lend_again(&mut self, id: BatchId) {
+        let batch = self.pipeline.batches.get(id);
+        let returned = batch.pipeline.take().expect("an unfinished batch keeps the pipeline of its shard");
+        let commands = batch.next_attempt();
+        let has_more = batch.answered + batch.sent < batch.commands().len();
+        let has_writes = returned.has_writes() || !commands.is_read();
+        let may_run = if has_writes { self.staleness.check_write(&self.node) } else { Ok(()) };
+        let remainder = Remainder {
+            tag: id.0,
+            key: batch.key.clone(),
+            commands,
+            options: self.choices.options,
+            has_more,
+        };
+        batch.is_lent = true;
+        returned.resume(&mut self.pipeline.requests, Some(remainder), may_run);
+    }
+
+    /// The request batch takes no request while it has unanswered ones, so a further attempt in a quorum bucket goes alone.
+    async fn attempt_again(&mut self, id: BatchId) -> Result<Replies, Error> {
         let batch = self.pipeline.batches.get(id);
         let commands = batch.next_attempt();
         let key = batch.key.clone();
         self.staleness.check_batch(&self.node, &commands)?;
-        Ok(self.send(key, commands).await.into())
+        self.send(key, commands).await
     }
 
-    fn receive(&mut self, id: BatchId, answer: Result<BatchAnswer<Replies>, Error>) {
+    /// Takes the answer of a quorum bucket. Its requests have no order, so the other commands can always follow.
+    fn receive(&mut self, id: BatchId, answer: Result<Replies, Error>) {
         let batch = self.pipeline.batches.get(id);
         batch.answer = None;
-        batch.receive(answer);
-        let is_finished = batch.answered == batch.commands().len();
-        let held_back = batch.held_back.take_if(|_| is_finished);
-        let bytes = batch.counted_bytes;
-        self.pipeline.value_bytes += bytes;
-        if let Some(held_back) = held_back {
-            release_held_back(&self.pipeline.requests, held_back, self.staleness.check_write(&self.node));
-        }
+        let result = answer.map(|replies| batch.replies = replies);
+        self.pipeline.value_bytes += batch.receive(CommandsOutcome { result, may_go_on: true });
     }
 }
 

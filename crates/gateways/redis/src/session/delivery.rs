@@ -4,7 +4,7 @@ use bytes::Bytes;
 use slipring_model::Pattern;
 
 use super::Session;
-use crate::executor::EXECUTOR;
+use crate::executor;
 use crate::executor::batch::{Batch, CallKind};
 use crate::executor::message::Unsent;
 use crate::spec::{Spec, keys};
@@ -34,7 +34,7 @@ impl Session {
         for (bucket, Unsent { hash, field }) in std::mem::take(&mut self.unsent) {
             let batch = Batch::of(CallKind::default(), &["hdel".into(), hash.clone(), field]);
             // If this write fails, the worker's own record of the job may have failed too. So the element must return.
-            if self.node.call(&EXECUTOR, bucket, hash, batch, self.choices.options).await.is_err() {
+            if executor::call(&self.node, bucket, hash, batch, self.choices.options).await.is_err() {
                 return;
             }
         }

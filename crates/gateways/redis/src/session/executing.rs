@@ -1,9 +1,11 @@
 //! Commands that the executor runs: scripts, those for collections, and in a strong bucket most of those for strings.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use slipring_formats::resp::{Command, Sink};
 use slipring_model::{Error, Parts, limits};
-use slipring_node::{Call, Internals, WakeUp};
+use slipring_node::{Call, Internals, WakeUp, add_commands};
 use slipring_service::keyspace::Reach;
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
@@ -13,7 +15,7 @@ use super::pushes::ScriptTrace;
 use super::rules::Place;
 use super::{Session, copy, login};
 use crate::commands::keyspace::{buckets_of_flushall, clear_buckets};
-use crate::executor::EXECUTOR;
+use crate::executor;
 use crate::executor::batch::{Batch, CallKind};
 use crate::executor::message::Task;
 use crate::executor::replies::{Replies, Response};
@@ -114,7 +116,7 @@ impl Session {
         if let Some(transaction) = &mut self.transaction.collected {
             let batch = Batch::of(call, words);
             let call = match self.staleness.check_batch(&self.node, &batch) {
-                Ok(()) => transaction.add(&EXECUTOR, first_key.cloned().unwrap_or_default(), batch),
+                Ok(()) => add_commands(transaction, first_key.cloned().unwrap_or_default(), batch),
                 Err(error) => {
                     transaction.refuse(error.clone());
                     Call::Ready(Err(error))
@@ -148,7 +150,7 @@ impl Session {
 
     /// Sends a batch to the executor at once, in no order with the requests of the pipeline.
     pub(crate) fn send(&self, key: Bytes, batch: Batch) -> Call<Replies> {
-        self.node.call(&EXECUTOR, self.bucket, key, batch, self.choices.options)
+        executor::call(&self.node, self.bucket, key, batch, self.choices.options)
     }
 
     /// Runs a command that has met a collection, and writes its reply.
@@ -212,6 +214,7 @@ impl Session {
             Ok(response) => response,
             Err(error) => return self.writer.error(error_text(&error)),
         };
+        self.meter.ran = Duration::from_micros(details.ran_us);
         if !details.effects.is_empty() {
             self.note_effects(details.effects);
         }
@@ -266,7 +269,10 @@ impl Session {
         }
         let wake_up = Internals::of(&self.node).waiter();
         let waiting = Waiting { wake_up: &wake_up, is_retry: false };
-        match Response::only(self.attempt(spec, command, Some(waiting)).await) {
+        let result = Response::only(self.attempt(spec, command, Some(waiting)).await);
+        // The wait for the shard is no running time.
+        self.meter.restart();
+        match result {
             Ok(mut nothing) if nothing.is_blocked() => {
                 let (timeout_ms, again) = nothing.details.blocked.take().unwrap_or_default();
                 // The changes during the wait are those of other clients.

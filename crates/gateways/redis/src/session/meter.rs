@@ -12,12 +12,17 @@ use crate::reader::Parsed;
 use crate::server::stats::Tally;
 use crate::spec::Spec;
 
+/// The running time of a pending command that was too brief to be measured.
+const BRIEF_TIME: Duration = Duration::from_micros(1);
+
 /// Measures consecutive commands. Reads the clock once for each burst.
 pub(crate) struct Meter {
     /// The last command.
     pub(crate) command: Option<&'static Spec>,
     /// The end time of the last burst.
     pub(super) last: Instant,
+    /// The time for which the last pending command has run, without its waits. Zero for a brief one.
+    pub(super) ran: Duration,
     tally: Tally,
 }
 
@@ -26,17 +31,17 @@ pub(super) struct Cohort {
     spec: &'static Spec,
     began: Instant,
     took: Duration,
-    is_slow: bool,
     calls: u64,
 }
 
 impl Meter {
     pub(super) fn begin() -> Self {
-        Self { command: None, last: Instant::now(), tally: Tally::default() }
+        Self { command: None, last: Instant::now(), ran: Duration::ZERO, tally: Tally::default() }
     }
 
     /// Starts the measurement of the next command.
     pub(super) fn restart(&mut self) -> Instant {
+        self.ran = Duration::ZERO;
         self.last = Instant::now();
         self.last
     }
@@ -115,13 +120,11 @@ impl Session {
         if cohort.as_ref().is_some_and(|cohort| cohort.spec.id != spec.id || cohort.began != began) {
             self.end_cohort(cohort);
         }
-        let cohort = cohort.get_or_insert_with(|| {
-            let took = began.elapsed();
-            Cohort { spec, began, took, is_slow: self.is_slow(took), calls: 0 }
-        });
-        cohort.calls += 1;
-        if cohort.is_slow {
-            self.log_slow(spec, words, cohort.took);
+        cohort.get_or_insert_with(|| Cohort { spec, began, took: began.elapsed(), calls: 0 }).calls += 1;
+        // The commands that only wait for a slow one would push it out of the log.
+        let ran = std::mem::take(&mut self.meter.ran).max(BRIEF_TIME);
+        if self.is_slow(ran) {
+            self.log_slow(spec, words, ran);
         }
     }
 
@@ -145,6 +148,7 @@ impl Session {
         self.meter.tally.add(&self.server.stats, exec.id, (1, began.elapsed()));
     }
 
+    #[inline]
     fn is_slow(&self, took: Duration) -> bool {
         self.server.settings.is_slow(took) || self.server.settings.is_latency_event(took)
     }

@@ -195,7 +195,7 @@ impl Session {
             };
         };
         let prefers_executor = command.is_hot
-            // A batch of one would take an eighth more CPU than a request to the service.
+            // A batch of one would take a fifth more instructions than a request to the service.
             || !is_alone && self.joins_shard_batch(command)
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)

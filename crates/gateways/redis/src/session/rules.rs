@@ -45,7 +45,7 @@ pub(super) enum Grouping {
 }
 
 /// A shard of a strong bucket, or a slot of a quorum bucket.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct KeyGroup(u16);
 
 /// Where the keys of one request are.

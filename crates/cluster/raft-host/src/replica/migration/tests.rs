@@ -108,10 +108,10 @@ impl LeaderId {
     fn propose<R>(&mut self, has_upkeep: bool, work: impl FnOnce(&mut Proposal<'_>) -> R) -> R {
         let shard = self.bucket.shard();
         let context = Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal = Proposal::new(shard, self.revision, context)
-            .with_pages(&mut self.pages, 0)
-            .writing(self.room)
-            .splicing(0, 0);
+        let mut proposal = Proposal::new(shard, self.revision, context);
+        proposal.use_pages(&mut self.pages, 0);
+        proposal.allow_changes(self.room);
+        proposal.allow_splices(0, 0);
         proposal.allow_detaching();
         let _old_format = (!self.has_objects).then(|| Bug("PagesUnderKeys").plant());
         if has_upkeep {

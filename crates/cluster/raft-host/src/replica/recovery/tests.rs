@@ -48,8 +48,9 @@ impl Crashed {
     /// Returns the next revision.
     fn commit(&self, index: u64, revision: u64) -> u64 {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal =
-            Proposal::new(self.bucket.shard(), revision, context).writing(Room::Ample).splicing(0, 0);
+        let mut proposal = Proposal::new(self.bucket.shard(), revision, context);
+        proposal.allow_changes(Room::Ample);
+        proposal.allow_splices(0, 0);
         let parts = [(index as usize * 700, vec![index as u8].into())];
         let write = |keys: &Keyspace<'_>| keys.write_string(&KEY, 8_000, &parts, None);
         let mut outcome =

@@ -224,12 +224,10 @@ impl<'b> Proposal<'b> {
         }
     }
 
-    /// The same proposal for one of several shards.
-    #[must_use]
+    /// Confines it to one of several shards.
     #[inline]
-    pub fn within(mut self, shard: RangeInclusive<Position>) -> Self {
+    pub fn confine_to(&mut self, shard: RangeInclusive<Position>) {
         self.shard = shard;
-        self
     }
 
     /// The positions of its keys.
@@ -246,26 +244,23 @@ impl<'b> Proposal<'b> {
         self.object_shards > 1 || self.shard != Position::of_shard(0, 1)
     }
 
-    /// The same proposal for changes. A majority of the replicas has this room.
-    #[must_use]
-    pub fn writing(mut self, others: Room) -> Self {
+    /// Makes it a proposal of writes. A majority of the replicas has this room.
+    pub fn allow_changes(&mut self, others: Room) {
         self.writes.reserve(USUAL_CHANGES);
         self.partition.scratch.reserve(USUAL_RECORD_BYTES);
-        Self { others: Some(others), ..self }
+        self.others = Some(others);
     }
 
-    /// The same proposal on top of the entries in flight. Its revision must be that of the last one.
-    #[must_use]
-    pub fn after(self, uncommitted: &'b mut Uncommitted) -> Self {
-        Self { base: Base::after(self.bucket, uncommitted), ..self }
+    /// Puts it on top of the entries in flight. Its revision must be that of the last one.
+    pub fn follow_entries(&mut self, uncommitted: &'b mut Uncommitted) {
+        self.base = Base::after(self.bucket, uncommitted);
     }
 
-    /// The same proposal with the cache of earlier ones, which must have become the entries before it.
-    #[must_use]
-    pub fn with_pages(self, home: &'b mut PageCache, bytes_max: usize) -> Self {
-        let mut pages = std::mem::take(home);
-        pages.limit(bytes_max.max(PAGE_CACHE_BYTES_MIN));
-        Self { pages, pages_home: Some(home), ..self }
+    /// Borrows the cache of earlier proposals, which must have become the entries before it.
+    pub fn use_pages(&mut self, home: &'b mut PageCache, bytes_max: usize) {
+        std::mem::swap(&mut self.pages, home);
+        self.pages.limit(bytes_max.max(PAGE_CACHE_BYTES_MIN));
+        self.pages_home = Some(home);
     }
 
     /// Whether it is a proposal of writes.
@@ -292,10 +287,10 @@ impl<'b> Proposal<'b> {
         self.base.is_stored()
     }
 
-    /// The same proposal for replicas that all read splices and strings with pages. The leader's log begins after the revision `log_start`.
-    #[must_use]
-    pub fn splicing(self, log_start: u64, image_bytes_max: usize) -> Self {
-        Self { log_start: Some(log_start), image_bytes_max, ..self }
+    /// Says that all replicas read splices and strings with pages. The leader's log begins after the revision `log_start`.
+    pub fn allow_splices(&mut self, log_start: u64, image_bytes_max: usize) {
+        self.log_start = Some(log_start);
+        self.image_bytes_max = image_bytes_max;
     }
 
     /// Makes the entry contain the [edits](changes::edits) of collections.

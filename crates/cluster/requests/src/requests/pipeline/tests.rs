@@ -26,8 +26,8 @@ impl Service for Echo {
     }
 }
 
-fn pipeline(sizes: &[usize]) -> Pipeline {
-    let mut pipeline = Pipeline::new(0, Duration::ZERO);
+fn pipeline(sizes: &[usize]) -> Box<Pipeline> {
+    let mut pipeline = Pipeline::with_capacity(0);
     for size in sizes {
         let operation = Typed::<Echo>::new(&Echo, "k".into(), "x".repeat(*size), None, None);
         pipeline.push(ShardRequest::of(Box::new(operation)), Moment(0));
@@ -35,7 +35,7 @@ fn pipeline(sizes: &[usize]) -> Pipeline {
     pipeline
 }
 
-fn sent(sizes: &[usize]) -> Pipeline {
+fn sent(sizes: &[usize]) -> Box<Pipeline> {
     let mut pipeline = pipeline(sizes);
     pipeline.encode().expect("small requests");
     pipeline

@@ -81,7 +81,8 @@ fn batch(commands: &[&str]) -> Batch {
 }
 
 fn run(batch: &Batch, shard: &mut Shard, reply_bytes: usize, is_time_over: &dyn Fn() -> bool) -> Vec<String> {
-    let replies = in_shard(batch, BatchLimits { reply_bytes, is_time_over }, shard);
+    let mut replies = Replies::default();
+    in_shard(batch, BatchLimits { reply_bytes, is_time_over }, shard, &mut replies);
     replies.iter().map(|reply| String::from_utf8_lossy(reply.bytes).trim_end().to_owned()).collect()
 }
 

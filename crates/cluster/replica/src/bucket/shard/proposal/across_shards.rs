@@ -34,8 +34,10 @@ impl<'b> Proposal<'b> {
     pub fn across_shards(bucket: &'b ShardState, fetched: &'b Fetched, context: Context) -> Self {
         // New objects are named after the revision, so a random one keeps them apart from those of every shard and transaction.
         let revision = PROVISIONAL_REVISION_MIN + COPY_REVISIONS + context.random % PROVISIONAL_REVISION_MIN;
-        Self { base: Base::across_shards(bucket, fetched), ..Self::new(bucket, revision, context) }
-            .writing(Room::Ample)
+        let mut proposal = Self::new(bucket, revision, context);
+        proposal.base = Base::across_shards(bucket, fetched);
+        proposal.allow_changes(Room::Ample);
+        proposal
     }
 
     /// Whether it runs on fetched records.

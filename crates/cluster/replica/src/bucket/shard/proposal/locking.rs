@@ -6,10 +6,9 @@ use super::Proposal;
 use crate::bucket::locks::{Contender, Locks, Mode, Obstacle, Target};
 
 impl<'b> Proposal<'b> {
-    /// The same proposal in a bucket with several shards.
-    #[must_use]
-    pub fn with_locks(self, locks: &'b mut Locks) -> Self {
-        Self { locks: Some(locks), ..self }
+    /// Makes it respect the locks of a bucket with several shards.
+    pub fn use_locks(&mut self, locks: &'b mut Locks) {
+        self.locks = Some(locks);
     }
 
     /// The locks of its shard, if the bucket has several.

@@ -54,9 +54,10 @@ impl Leader {
     /// Makes an entry, and checks the totals of the shard.
     fn propose(&mut self, may_splice: bool, requests: impl FnOnce(&mut Proposal<'_>)) {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal = Proposal::new(&self.bucket, self.revision, context).writing(Room::Ample);
+        let mut proposal = Proposal::new(&self.bucket, self.revision, context);
+        proposal.allow_changes(Room::Ample);
         if may_splice {
-            proposal = proposal.splicing(0, usize::MAX);
+            proposal.allow_splices(0, usize::MAX);
         }
         requests(&mut proposal);
         let proposed = proposal.finish();

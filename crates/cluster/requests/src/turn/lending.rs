@@ -1,0 +1,171 @@
+//! A connection lends its commands to their shards, and gets them back with their replies.
+//!
+//! The pipeline of a shard returns after each job that has answered commands. Whatever has not run is still in it, and runs only when
+//! the connection resumes it. So a client that reads no replies causes no further ones.
+//!
+//! Invariant: no request of a pipeline overtakes a command of an earlier one.
+
+use std::any::Any;
+use std::future::poll_fn;
+
+use bytes::Bytes;
+use slipring_model::{Error, ErrorKind, Position};
+
+use super::Turn;
+use crate::admission::name_of;
+use crate::call::CallOptions;
+use crate::commands::{CommandRequest, Commands, admit_at};
+use crate::commit::Admitted;
+use crate::entrance::Address;
+use crate::operation::Operation;
+use crate::protocol::Protocol;
+use crate::requests::pipeline::{Lost, Pipeline};
+use crate::requests::strong::{Lent, ShardRequest};
+
+/// An idle connection keeps this many requests for its next commands.
+const REQUESTS_KEPT: usize = 16;
+
+/// The requests of a turn that carry commands.
+#[derive(Default)]
+pub(super) struct SpareRequests(Vec<Box<dyn Operation>>);
+
+/// A pipeline that has returned from its shard.
+pub struct Returned(Box<Pipeline>);
+
+/// What has become of some lent commands.
+pub struct CommandsOutcome {
+    /// An error applies to all of them. Only `OutcomeUnknown` allows that one has had an effect.
+    pub result: Result<(), Error>,
+    /// Whether nothing has run behind them, so that those without a reply may run next.
+    pub may_go_on: bool,
+}
+
+/// The commands that run first when a pipeline resumes.
+pub struct Remainder<C> {
+    /// As in [`lend_commands`].
+    pub tag: u32,
+    /// The first key of the commands that were lent first.
+    pub key: Bytes,
+    /// The commands.
+    pub commands: C,
+    /// The options of their client.
+    pub options: CallOptions,
+    /// Whether further commands must run before the rest of the pipeline.
+    pub has_more: bool,
+}
+
+/// Adds commands to the pipeline of their shard. They return under `tag` after the turn has run.
+///
+/// # Errors
+/// They are rejected.
+#[inline]
+pub fn lend_commands<C: Commands, T>(
+    turn: &mut Turn<T>,
+    address: Address<'_>,
+    tag: u32,
+    commands: C,
+) -> Result<(), Error> {
+    let requests = &turn.batch.requests;
+    let (name, target) = admit_at(requests, address, &commands)?;
+    if !matches!(Protocol::of(target.bucket), Protocol::Raft) {
+        return Err(slipring_replica::switching());
+    }
+    let request = turn.spare.fill(name, commands);
+    let admitted = Admitted { requests, target, options: address.options, began: address.arrival.now };
+    turn.batch.committers.raft.lend(admitted, request, Lent { tag, has_more: false });
+    Ok(())
+}
+
+/// A pipeline that has returned, if there is one.
+#[inline]
+pub fn try_take_returned<T>(turn: &Turn<T>) -> Option<Returned> {
+    turn.batch.committers.raft.lender()?.try_take().map(Returned)
+}
+
+/// Waits until a pipeline returns.
+///
+/// # Errors
+/// `OutcomeUnknown`: the node has stopped.
+pub fn take_returned<T>(turn: &Turn<T>) -> impl Future<Output = Result<Returned, Error>> {
+    let lender = turn.batch.committers.raft.lender().expect("the turn has lent commands");
+    poll_fn(|context| lender.poll_take(context).map_ok(Returned).map_err(stopped))
+}
+
+impl Returned {
+    /// The tag of the next commands with an outcome.
+    #[must_use]
+    #[inline]
+    pub fn next_tag(&self) -> Option<u32> {
+        self.0.next_answered().map(|lent| lent.tag)
+    }
+
+    /// Takes the outcome of these commands, and exchanges their replies for `replies`.
+    ///
+    /// # Panics
+    /// If there are none, or they have another type.
+    #[inline]
+    pub fn take_outcome<C: Commands, T>(
+        &mut self,
+        turn: &mut Turn<T>,
+        replies: &mut C::Replies,
+    ) -> CommandsOutcome {
+        let (mut request, may_go_on) = self.0.take_answered().expect("commands have an outcome");
+        let result = typed::<C>(&mut request).take_outcome(replies);
+        if turn.spare.0.len() < REQUESTS_KEPT {
+            turn.spare.0.push(request);
+        }
+        CommandsOutcome { result, may_go_on }
+    }
+
+    /// Whether it has a request that has not run, and may change something.
+    #[must_use]
+    #[inline]
+    pub fn has_writes(&self) -> bool {
+        self.0.has_writes()
+    }
+
+    /// Sends the `remainder` and then the other requests to their shard. If `may_run` is an error, all get that error instead.
+    #[inline]
+    pub fn resume<C: Commands, T>(
+        self,
+        turn: &mut Turn<T>,
+        remainder: Option<Remainder<C>>,
+        may_run: Result<(), Error>,
+    ) {
+        let Self(mut pipeline) = self;
+        let requests = &turn.batch.requests;
+        if let Some(Remainder { tag, key, commands, options, has_more }) = remainder {
+            let name = name_of(key);
+            let position = Position::of(&name);
+            let mut request = turn.spare.fill(name, commands);
+            let mut waiting = requests.load.add();
+            waiting.add_commands(request.batch_length() - 1);
+            request.count_in_load(waiting);
+            let mut request = ShardRequest::lent(request, position, Lent { tag, has_more });
+            request.set_options(&options);
+            pipeline.push_front(request);
+        }
+        turn.batch.committers.raft.lend_again(requests, pipeline, may_run);
+    }
+}
+
+impl SpareRequests {
+    #[inline]
+    fn fill<C: Commands>(&mut self, name: Bytes, commands: C) -> Box<dyn Operation> {
+        let Some(mut request) = self.0.pop() else {
+            return Box::new(CommandRequest::<C>::new(name, commands, None));
+        };
+        typed::<C>(&mut request).refill(name, commands);
+        request
+    }
+}
+
+#[inline]
+fn typed<C: Commands>(request: &mut Box<dyn Operation>) -> &mut CommandRequest<C> {
+    (request.as_mut() as &mut dyn Any).downcast_mut().expect("a turn lends one type of commands")
+}
+
+#[cold]
+fn stopped(_: Lost) -> Error {
+    Error::new(ErrorKind::OutcomeUnknown, "the node has stopped during the request; it may have happened")
+}

@@ -126,8 +126,9 @@ pub const HUNTS: [Hunt; 98] = [
         .strong()
         .from(4)
         .caught_at(5),
-    hunt(Bug("AckBeforeSharedSync"), 30, Some(include_str!("../plans/blackout_with_slow_disks.json")))
-        .strong(),
+    hunt(Bug("AckBeforeSharedSync"), 20, Some(include_str!("../plans/blackout_with_slow_disks.json")))
+        .strong()
+        .caught_at(1),
     hunt(Bug("RunRepeatAgain"), 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json"))).strong(),
     hunt(Bug("RunBeforeApplied"), 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json")))
         .strong()

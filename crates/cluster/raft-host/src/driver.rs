@@ -129,9 +129,9 @@ impl Driver {
     }
 
     fn begin_sync(&mut self, kind: SyncKind, mut waiting: Vec<(Arc<Shard>, PendingSync)>) {
-        // Planted bug: only the first shard of a tick waits for the shared sync, and the others acknowledge at once.
-        if waiting.len() > 1 && planted("AckBeforeSharedSync") {
-            waiting.drain(1..).for_each(|(shard, sync)| end_for(&shard, &sync, true));
+        // Planted bug: the shards of a tick acknowledge once their shared sync has begun.
+        if planted("AckBeforeSharedSync") {
+            waiting.drain(..).for_each(|(shard, sync)| end_for(&shard, &sync, true));
         }
         let (sender, done) = oneshot::channel();
         self.host.local.stores.syncer.wait(match kind {

@@ -21,11 +21,12 @@ use slipring_blobs::{Blobs, Census, DEFAULT_BUCKET};
 use slipring_model::{Bug, Error};
 use slipring_node::Node;
 
+use crate::journal::TICK_MS;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::run::{protect, run_each, run_world};
 use crate::violation::Violation;
-use crate::world::{Size, TICK_MS, World};
+use crate::world::{Size, World};
 use clients::Clients;
 
 /// The time in which a cluster without faults must do any step, in milliseconds.

@@ -34,6 +34,8 @@ pub struct Terms {
     pub skew_ms: u64,
     /// How much longer than that a value may last at any time, because nodes read other clocks with an error.
     pub reading_error_ms: u64,
+    /// How much too early a node may read its own wall clock. That stands still during a tick of the world, unlike its timers.
+    pub rounding_ms: u64,
     /// How far clocks jumped back. Values may last this much longer while such a clock is not outvoted.
     pub jump_back_ms: u64,
     /// When some host reached too few right clocks to outvote a wrong one, in simulated milliseconds.
@@ -75,7 +77,7 @@ impl Terms {
     /// How long after its time an operation may see a value, if it takes place in `from..=to`.
     fn late_ms(&self, from: u64, to: u64) -> u64 {
         let jump_back_ms = if self.outvoted_by_few.touch(from, to) { self.jump_back_ms } else { 0 };
-        self.skew_ms + self.reading_error_ms + jump_back_ms
+        self.skew_ms + self.reading_error_ms + self.rounding_ms + jump_back_ms
     }
 
     pub(crate) fn must_be_fresh(&self, read: &Operation) -> bool {

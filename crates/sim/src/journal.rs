@@ -14,6 +14,8 @@ use slipring_node::Clock;
 
 /// The time on wall clocks when a run begins: 2026-01-01, in Unix milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_767_225_600_000;
+/// How far a tick moves time, in milliseconds.
+pub(crate) const TICK_MS: u64 = 2;
 
 /// The clock and the record that all parts of a run share.
 #[derive(Default)]

@@ -10,6 +10,7 @@ use slipring_model::NodeId;
 use crate::check::Terms;
 use crate::check::spans::Spans;
 use crate::history::BucketKind;
+use crate::journal::TICK_MS;
 use crate::plan::Plan;
 
 /// The lasting effects of faults.
@@ -164,6 +165,7 @@ impl Ledger {
         Terms {
             skew_ms: plan.skew_ms(storm_ms),
             reading_error_ms: plan.reading_error_ms(),
+            rounding_ms: TICK_MS - 1,
             jump_back_ms: plan.jump_back_ms(),
             outvoted_by_few: self.outvoted_by_few.clone(),
             hosts_that_lost_power,

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 
 use crate::check::shards::View;
 use crate::guest::BUCKET;
+use crate::journal::TICK_MS;
 use crate::violation::Violation;
-use crate::world::{TICK_MS, World};
+use crate::world::World;
 use crate::{faults, operator, recovery, supervisor};
 
 /// How far a tick moves time while clients rest because a host sleeps for hours, in milliseconds.

@@ -27,9 +27,6 @@ pub(crate) use agenda::{Agenda, Aim, Event, Flapping, Rotation};
 pub(crate) use orders::{Answer, Attempt, Orders};
 pub(crate) use outage::Outage;
 
-/// How far a tick moves time, in milliseconds.
-pub(crate) const TICK_MS: u64 = 2;
-
 /// Counters of the nodes that show how faults have affected shards, and the name of each in a report.
 const SHARD_EVENTS: [(&str, &str); 5] = [
     ("slipring_shard_repeats_total ", "writes repeated"),

@@ -1,8 +1,9 @@
 //! Faults that strike the leader of a shard.
 
 use super::begin;
+use crate::journal::TICK_MS;
 use crate::plan::{Fault, Harm};
-use crate::world::{Event, TICK_MS, World};
+use crate::world::{Event, World};
 
 /// How long a node has to shut down before its process ends, in milliseconds.
 const STOPPING_MS: u64 = 300;

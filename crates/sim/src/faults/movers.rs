@@ -6,8 +6,9 @@ use fastrand::Rng;
 use slipring_model::NodeId;
 use slipring_ring::{Holders, Layout, Replica};
 
+use crate::journal::TICK_MS;
 use crate::plan::Part;
-use crate::world::{Aim, Event, TICK_MS, World};
+use crate::world::{Aim, Event, World};
 
 /// Chooses a host with a part in moving data; if none has, tries again in the next tick.
 pub(super) fn aim(world: &mut World, aim: Aim) {

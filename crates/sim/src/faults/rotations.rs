@@ -4,8 +4,9 @@ use fastrand::Rng;
 use slipring_model::AuthorityId;
 use slipring_ring::Trust;
 
+use crate::journal::TICK_MS;
 use crate::plan::{Crash, Fault, RotationStep, Victims};
-use crate::world::{Event, Rotation, TICK_MS, World};
+use crate::world::{Event, Rotation, World};
 
 /// The rest between two orders, in milliseconds.
 const ORDERS_APART_MS: u64 = 1_000;

@@ -12,11 +12,12 @@ use slipring_security::{Secret, Token};
 
 use super::clients::Clients;
 use crate::guest::{Guest, GuestClient};
+use crate::journal::TICK_MS;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::run::run_world;
 use crate::violation::Violation;
-use crate::world::{Size, TICK_MS, World};
+use crate::world::{Size, World};
 
 /// The time in which a federation without faults must do any step, in milliseconds.
 pub(super) const SETTLING_MS: u64 = 60_000;

@@ -11,12 +11,13 @@ use slipring_model::bucket::ReadMode;
 
 use super::clients::Clients;
 use crate::guest::BUCKET;
+use crate::journal::TICK_MS;
 use crate::plan::{Fault, Harm, Plan};
 use crate::report::Report;
 use crate::run::{form_cluster, run_world};
 use crate::violation::Violation;
 use crate::workload::redis::Redis;
-use crate::world::{Event, Size, TICK_MS, World};
+use crate::world::{Event, Size, World};
 
 pub(super) const HOSTS: usize = 3;
 const SEEDS: Range<u64> = 0..8;

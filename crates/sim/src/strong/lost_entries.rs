@@ -10,10 +10,11 @@ use slipring_model::{Bug, Position};
 
 use super::latency::{HOSTS, TIMEOUT_MS, connect, in_idle_cluster, is_follower};
 use crate::guest::BUCKET;
+use crate::journal::TICK_MS;
 use crate::plan::Fault;
 use crate::run::{converge_shards, records};
 use crate::violation::Violation;
-use crate::world::{Event, TICK_MS, World};
+use crate::world::{Event, World};
 
 /// The commands end in this time, and the other hosts elect a successor.
 const CUT_MS: u64 = 15_000;

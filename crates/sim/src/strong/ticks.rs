@@ -8,10 +8,11 @@ use slipring_model::bucket::ReadMode;
 use super::clients::Clients;
 use super::latency::{HOSTS, TIMEOUT_MS, connect};
 use crate::guest::BUCKET;
+use crate::journal::TICK_MS;
 use crate::plan::Plan;
 use crate::run::{form_cluster, run_world};
 use crate::violation::Violation;
-use crate::world::{Size, TICK_MS, World};
+use crate::world::{Size, World};
 
 const SETTLING_MS: u64 = 10_000;
 const CLIENTS: usize = 4;

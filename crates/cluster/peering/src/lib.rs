@@ -9,6 +9,7 @@ mod clock;
 mod clock_rounds;
 mod clocks;
 mod deadlines;
+mod detours;
 mod disputes;
 mod gossip;
 mod gossip_workers;

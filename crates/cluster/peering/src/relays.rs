@@ -2,37 +2,16 @@
 //!
 //! A quorum bucket has other replicas to ask, but only the leader of a shard can serve its requests. So these requests and their
 //! answers may take a detour. The messages of Raft never do: a replica that is cut off must look like one.
-//!
-//! Invariant: a node uses a detour only shortly after a message has come that way. So a dead peer soon counts as unreachable again.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use parking_lot::Mutex;
-use slipring_model::{ClusterId, Moment, NodeId};
+use slipring_model::{ClusterId, NodeId};
 use slipring_wire::{Frame, Message, Relay, Request};
 
 use crate::authority::Standing;
+use crate::detours::may_be_relayed;
 use crate::peering::Peering;
 
-/// The time for which a detour counts as open after its last message.
-const LIFETIME: Duration = Duration::from_secs(2);
 /// The protocol version from which members pass messages on.
 const RELAY_LEVEL: u8 = 15;
-
-#[derive(Default)]
-pub(crate) struct Detours(Mutex<BTreeMap<NodeId, Detour>>);
-
-struct Detour {
-    via: NodeId,
-    until: Moment,
-}
-
-impl Detours {
-    pub(crate) fn close_through(&self, via: NodeId) {
-        self.0.lock().retain(|_, detour| detour.via != via);
-    }
-}
 
 impl Peering {
     /// Queues a message for a peer, through a third member if that is the only way. Returns `false` if it will never leave.
@@ -40,9 +19,7 @@ impl Peering {
         if self.transport.is_connected(to) {
             return self.send(to, message);
         }
-        let now = self.now();
-        let via = self.detours.0.lock().get(&to).filter(|detour| now < detour.until).map(|detour| detour.via);
-        via.is_some_and(|via| self.send_via(via, to, message))
+        self.detours.via(to, self.now()).is_some_and(|via| self.send_via(via, to, message))
     }
 
     /// Asks a member to pass a message on. Its answer opens the detour.
@@ -65,7 +42,7 @@ impl Peering {
         if self.standing(sender) != Standing::Member {
             return Vec::new();
         }
-        self.detours.0.lock().insert(sender, Detour { via, until: self.now().after(LIFETIME) });
+        self.detours.open(sender, via, self.now());
         let mut messages = Frame::decode(frame).map(|frame| frame.messages).unwrap_or_default();
         messages.retain(|message| match message {
             Message::Request { request, .. } => may_be_relayed(request),
@@ -73,9 +50,4 @@ impl Peering {
         });
         messages
     }
-}
-
-/// Whether a request may be one for the leader of a shard.
-pub(crate) fn may_be_relayed(request: &Request) -> bool {
-    matches!(request, Request::Shard(_) | Request::Scan(_) | Request::Count(_) | Request::MeasureKeys(_))
 }

@@ -26,7 +26,7 @@ use tokio::time::Sleep;
 
 use crate::host::ShardHost;
 use crate::queues::{Event, ROUND_SPACING};
-use crate::shard::Shard;
+use crate::shard::{ReadyLists, Shard};
 use crate::sync::{PendingSync, SyncKind};
 use tick::{Duties, Place};
 
@@ -70,8 +70,8 @@ struct Timer {
 }
 
 /// Runs the driver with this number until the node stops.
-pub(crate) async fn run(host: Arc<ShardHost>, number: usize) {
-    let list = host.drivers.get(number).expect("the host has this driver");
+pub(crate) async fn run(host: Arc<ShardHost>, lists: Arc<ReadyLists>, number: usize) {
+    let list = lists.drivers.get(number).expect("the node has this driver");
     let (returns, mut returned) = mpsc::unbounded_channel();
     let mut driver = Driver {
         host: Arc::clone(&host),

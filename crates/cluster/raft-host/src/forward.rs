@@ -14,7 +14,7 @@ use crate::job::{Job, MESSAGE_BYTES};
 use crate::message::{Body, Doubt, EncodedTask, Forwarded, Outcome, encode};
 use crate::outbox::{EnvelopeId, Outbox};
 use crate::queues::{LeaderId, Queues, Sent};
-use crate::shard::Shard;
+use crate::shard::{ReadyLists, Shard};
 
 /// The backoff between two questions for the leader.
 const ASK_BACKOFF: Duration = Duration::from_millis(40);
@@ -36,13 +36,13 @@ struct Posted<'s> {
 }
 
 /// Forwards jobs until the node stops.
-pub(crate) async fn run(host: Arc<ShardHost>) {
+pub(crate) async fn run(host: Arc<ShardHost>, lists: Arc<ReadyLists>) {
     let mut ready = Vec::new();
     loop {
-        host.forwarder.wait().await;
+        lists.forwarder.wait().await;
         // All connections with input add their jobs to the same message. A message costs more than a look at the sockets.
         tokio::task::yield_now().await;
-        host.forwarder.take(&mut ready);
+        lists.forwarder.take(&mut ready);
         forward_all(&host, &ready);
         ready.clear();
     }
@@ -64,10 +64,10 @@ fn forward_all(host: &ShardHost, shards: &[Arc<Shard>]) {
         }
         let Some((leader, numbers, message)) = take_jobs(shard, &view) else { continue };
         bytes += message.bytes();
-        let envelope = outbox.push(host, leader.node, shard.id, &message);
+        let envelope = outbox.push(&host.local, leader.node, shard.id, &message);
         posted.push(Posted { shard, leader, envelope, numbers });
     }
-    let unsent = outbox.send(host);
+    let unsent = outbox.send(&host.local);
     for Posted { shard, leader, numbers, .. } in
         posted.into_iter().filter(|posted| unsent.contains(&posted.envelope))
     {

@@ -13,8 +13,6 @@ use crate::generations::Generations;
 use crate::message::{Body, ShardId, encode};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
-use crate::ready::ReadyList;
-use crate::shard::Shard;
 use crate::sizes::ShardSizes;
 use crate::wake_ups::WakeUps;
 
@@ -28,9 +26,6 @@ pub(crate) struct ShardHost {
     pub(crate) log_entries: u64,
     /// The number of the next job.
     pub(crate) next_job: AtomicU64,
-    /// The shards with work for each driver, and those with jobs for other nodes.
-    pub(crate) drivers: Box<[ReadyList<Shard>]>,
-    pub(crate) forwarder: ReadyList<Shard>,
     pub(crate) wake_ups: WakeUps,
     pub(crate) sizes: ShardSizes,
     pub(crate) is_stopping: AtomicBool,
@@ -44,8 +39,8 @@ impl ShardHost {
     /// Queues a message that has no answer. Returns `false` if it will never leave.
     pub(crate) fn send(&self, to: NodeId, shard: ShardId, body: &Body) -> bool {
         let mut outbox = Outbox::new(&self.local.routing.load());
-        outbox.push(self, to, shard, body);
-        outbox.send(self).is_empty()
+        outbox.push(&self.local, to, shard, body);
+        outbox.send(&self.local).is_empty()
     }
 
     /// Asks another node.

@@ -292,7 +292,12 @@ impl<'s> Answers<'s> {
     #[inline]
     pub(crate) fn post(&mut self, outbox: &mut Outbox) {
         while let Some(PeerOutcomes { to: (node, term), outcomes, .. }) = self.for_peers.pop() {
-            outbox.push(self.host, node, self.shard, &Body::Ran { term, commit: self.commit, outcomes });
+            outbox.push(
+                &self.host.local,
+                node,
+                self.shard,
+                &Body::Ran { term, commit: self.commit, outcomes },
+            );
         }
     }
 
@@ -301,7 +306,7 @@ impl<'s> Answers<'s> {
         if !self.for_peers.is_empty() {
             let mut outbox = Outbox::new(&self.host.local.routing.load());
             self.post(&mut outbox);
-            outbox.send(self.host);
+            outbox.send(&self.host.local);
         }
     }
 }

@@ -5,10 +5,9 @@
 
 use slipring_model::{NodeId, limits, planted};
 use slipring_replica::View;
-use slipring_requests::send_past_queue;
+use slipring_requests::{LocalNode, send_past_queue};
 use slipring_wire::{Message, Packer, Request};
 
-use crate::host::ShardHost;
 use crate::message::{Body, ShardId, encode};
 
 /// The protocol version from which members read several messages about shards in one.
@@ -48,7 +47,7 @@ impl Outbox {
     }
 
     /// Adds a message that has no answer. Messages of equal urgency keep their order.
-    pub(crate) fn push(&mut self, host: &ShardHost, to: NodeId, shard: ShardId, body: &Body) -> EnvelopeId {
+    pub(crate) fn push(&mut self, local: &LocalNode, to: NodeId, shard: ShardId, body: &Body) -> EnvelopeId {
         // Planted bug: votes and heartbeats wait behind the entries on a connection.
         let is_urgent = body.is_urgent() && !planted("HeartbeatsBehindData");
         let has_outcomes = matches!(body, Body::Ran { .. });
@@ -58,7 +57,7 @@ impl Outbox {
         let open =
             last.filter(|at| bytes < LARGE_BYTES && self.envelopes.get(*at).is_some_and(Envelope::has_room));
         let at = open.unwrap_or_else(|| {
-            let may_share = bytes < LARGE_BYTES && self.may_share && host.local.peering.is_reachable(to);
+            let may_share = bytes < LARGE_BYTES && self.may_share && local.peering.is_reachable(to);
             let content = if may_share {
                 Content::Shared { messages: Packer::with_room_for(4 + bytes / 32), count: 0 }
             } else {
@@ -82,8 +81,8 @@ impl Outbox {
     }
 
     /// Queues all envelopes for their peers. Returns those that will never leave.
-    pub(crate) fn send(&mut self, host: &ShardHost) -> Vec<EnvelopeId> {
-        let peering = &host.local.peering;
+    pub(crate) fn send(&mut self, local: &LocalNode) -> Vec<EnvelopeId> {
+        let peering = &local.peering;
         let mut unsent = Vec::new();
         for (at, Envelope { to, is_urgent, has_outcomes, content }) in self.envelopes.drain(..).enumerate() {
             let (request, may_be_relayed) = match content {

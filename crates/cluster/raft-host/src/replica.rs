@@ -15,6 +15,7 @@ mod detached;
 mod dispatch;
 mod eviction;
 mod in_flight;
+mod job_runner;
 mod leader;
 mod ledger;
 mod lock_waits;
@@ -23,6 +24,7 @@ mod memory;
 mod migration;
 mod new_ttls;
 mod open;
+mod own_log;
 mod pages;
 mod participant;
 mod propose;
@@ -184,7 +186,7 @@ impl<'s> ReplicaContext<'s> {
     /// Sends a message at the end of the tick. It may get lost.
     fn send(&self, to: NodeId, body: &Body) {
         match self.tick.outbox {
-            Some(outbox) => _ = outbox.borrow_mut().push(&self.shard.host, to, self.shard.id, body),
+            Some(outbox) => _ = outbox.borrow_mut().push(self.local, to, self.shard.id, body),
             None => _ = self.shard.host.send(to, self.shard.id, body),
         }
     }

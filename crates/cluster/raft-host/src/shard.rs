@@ -25,6 +25,7 @@ use crate::job::{Answers, Job, Task};
 use crate::load::Load;
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, LeaderId, Proof, Queues};
+use crate::ready::ReadyList;
 use crate::replica::{GRACE, Replica, ReplicaContext, check_moment};
 use crate::store::Store;
 use crate::watch_index::WatchIndex;
@@ -43,6 +44,7 @@ pub(crate) struct Shard {
     pub(crate) store: Store,
     pub(crate) lineage: Lineage,
     pub(crate) host: Arc<ShardHost>,
+    ready: Arc<ReadyLists>,
     pub(crate) queues: Mutex<Queues>,
     pub(crate) slot: Mutex<Slot>,
     pub(crate) report: Mutex<Report>,
@@ -52,8 +54,8 @@ pub(crate) struct Shard {
     /// The number of its driver.
     driver: usize,
     /// Whether it is in the ready list of its driver, and in that of the forwarder.
-    pub(crate) awaits_driver: AtomicBool,
-    pub(crate) awaits_forwarder: AtomicBool,
+    awaits_driver: AtomicBool,
+    awaits_forwarder: AtomicBool,
     pub(crate) wake_filler: Notify,
     /// The revision that the replica has applied.
     pub(crate) revision: watch::Sender<u64>,
@@ -68,6 +70,21 @@ pub(crate) struct Shard {
     pub(crate) is_uncounted: AtomicBool,
     /// Present while this node leads, and has found records of an earlier format.
     pub(crate) migration: Mutex<Option<MigrationProgress>>,
+}
+
+/// The shards with work for each driver, and those with jobs for other nodes.
+pub(crate) struct ReadyLists {
+    pub(crate) drivers: Box<[ReadyList<Shard>]>,
+    pub(crate) forwarder: ReadyList<Shard>,
+}
+
+impl ReadyLists {
+    pub(crate) fn new(drivers: usize) -> Self {
+        Self {
+            drivers: (0..drivers).map(|_| ReadyList::new(|shard: &Shard| &shard.awaits_driver)).collect(),
+            forwarder: ReadyList::new(|shard: &Shard| &shard.awaits_forwarder),
+        }
+    }
 }
 
 /// The state of the replica, for readers that must not wait for the disk.
@@ -111,16 +128,22 @@ impl std::fmt::Display for MigrationProgress {
 }
 
 impl Shard {
-    pub(crate) fn new(host: Arc<ShardHost>, store: Store, parent: Option<&Self>) -> Arc<Self> {
+    pub(crate) fn new(
+        host: Arc<ShardHost>,
+        ready: Arc<ReadyLists>,
+        store: Store,
+        parent: Option<&Self>,
+    ) -> Arc<Self> {
         // The first messages of an inherited lead may overtake the split on this node.
         let queues = Queues { events: parent.map(|_| Vec::new()), ..Queues::default() };
         Arc::new_cyclic(|handle| Self {
             handle: Weak::clone(handle),
-            driver: (store.id.bucket.0 as usize + usize::from(store.id.number)) % host.drivers.len(),
+            driver: (store.id.bucket.0 as usize + usize::from(store.id.number)) % ready.drivers.len(),
             id: store.id,
             store,
             lineage: Lineage::new(parent),
             host,
+            ready,
             queues: Mutex::new(queues),
             is_uncounted: AtomicBool::new(false),
             slot: Mutex::default(),
@@ -142,11 +165,11 @@ impl Shard {
     /// Lets the replica take a step in the next tick.
     #[inline]
     pub(crate) fn wake_replica(&self) {
-        self.host.drivers.get(self.driver).expect("the host has this driver").add(self, &self.handle);
+        self.ready.drivers.get(self.driver).expect("the node has this driver").add(self, &self.handle);
     }
 
     pub(crate) fn wake_forwarder(&self) {
-        self.host.forwarder.add(self, &self.handle);
+        self.ready.forwarder.add(self, &self.handle);
     }
 
     /// Lets the timer go on speaking for a replica whose step has made progress, so that its disk does not hang yet.

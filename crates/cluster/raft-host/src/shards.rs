@@ -34,9 +34,8 @@ use crate::message::{Body, ShardId};
 use crate::metrics::Metrics;
 use crate::node_heartbeats::{self};
 use crate::queues::Event;
-use crate::ready::ReadyList;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
-use crate::shard::{BucketShards, Report, Shard};
+use crate::shard::{BucketShards, ReadyLists, Report, Shard};
 use crate::sizes::ShardSizes;
 use crate::store::Store;
 use crate::wake_ups::{WakeUp, WakeUps};
@@ -52,6 +51,7 @@ const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 /// The shards of all strong buckets.
 pub struct Shards {
     host: Arc<ShardHost>,
+    ready: Arc<ReadyLists>,
     buckets: ArcSwap<BTreeMap<BucketId, BucketShards>>,
     /// The shards whose buckets have more now, until they have retired and have no jobs.
     ancestors: Mutex<Vec<Arc<Shard>>>,
@@ -77,10 +77,6 @@ impl Shards {
             generations: Generations::open(local.stores.meta.clone())?,
             log_entries,
             next_job: AtomicU64::new(local.peering.own.incarnation << 40),
-            drivers: (0..driver::count())
-                .map(|_| ReadyList::new(|shard: &Shard| &shard.awaits_driver))
-                .collect(),
-            forwarder: ReadyList::new(|shard: &Shard| &shard.awaits_forwarder),
             wake_ups: WakeUps::default(),
             sizes: ShardSizes::default(),
             is_stopping: AtomicBool::new(false),
@@ -89,6 +85,7 @@ impl Shards {
         });
         Ok(Arc::new(Self {
             host,
+            ready: Arc::new(ReadyLists::new(driver::count())),
             buckets: ArcSwap::default(),
             ancestors: Mutex::default(),
             splitting: Mutex::default(),
@@ -103,15 +100,26 @@ impl Shards {
         for id in self.host.generations.shards().into_iter().filter(|id| view.layout.has_deleted(id.bucket)) {
             local.peering.tasks.run(
                 "removal of a shard",
-                supervise::run(Shard::new(Arc::clone(&self.host), Store { id, splits: 0 }, None)),
+                supervise::run(Shard::new(
+                    Arc::clone(&self.host),
+                    Arc::clone(&self.ready),
+                    Store { id, splits: 0 },
+                    None,
+                )),
             );
         }
         self.adopt(&view);
         requests.route_with(Arc::downgrade(self) as Weak<dyn ShardRouter>);
-        for number in 0..self.host.drivers.len() {
-            local.peering.tasks.run("driver of shards", driver::run(Arc::clone(&self.host), number));
+        for number in 0..self.ready.drivers.len() {
+            local.peering.tasks.run(
+                "driver of shards",
+                driver::run(Arc::clone(&self.host), Arc::clone(&self.ready), number),
+            );
         }
-        local.peering.tasks.run("forwarding to leaders", forward::run(Arc::clone(&self.host)));
+        local
+            .peering
+            .tasks
+            .run("forwarding to leaders", forward::run(Arc::clone(&self.host), Arc::clone(&self.ready)));
         local.peering.tasks.run("timer of shards", Arc::clone(self).run_timer());
     }
 
@@ -170,7 +178,7 @@ impl Shards {
         let start = |number: u8| {
             let store = Store { id: ShardId { bucket, number, of }, splits: (of / first).ilog2() };
             let parent = parents.get(usize::from(number / 2)).map(Arc::as_ref);
-            let shard = Shard::new(Arc::clone(&self.host), store, parent);
+            let shard = Shard::new(Arc::clone(&self.host), Arc::clone(&self.ready), store, parent);
             tasks.run("shard", supervise::run(Arc::clone(&shard)));
             tasks.run("filling of a shard", fill::run(Arc::clone(&shard)));
             shard

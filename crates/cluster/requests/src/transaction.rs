@@ -12,7 +12,7 @@ use slipring_service::Service;
 
 use crate::admission::{admit, check_key, name_of};
 use crate::call::{Call, CallOptions};
-use crate::commands::{self, CommandRequest, Commands};
+use crate::commands::{CommandRequest, Commands, admitting};
 use crate::commit::{Admitted, Committers, TransactionBody};
 use crate::entrance::{ReplyTo, ToFuture};
 use crate::labels::{check_resolved, with_same_lookup};
@@ -198,7 +198,7 @@ pub fn add_commands<C: Commands>(transaction: &mut Transaction, key: Bytes, comm
     let name = name_of(key.clone());
     let view = requests.local.routing.load();
     let admitted = Target::of(&view, view.layout.conversions().current_id(*bucket), Position::of(&name))
-        .and_then(|target| commands::admit(requests, target, &key, &commands, options));
+        .and_then(|target| admitting::admit(requests, target, &key, &commands, options));
     drop(view);
     if let Err(error) = admitted {
         transaction.refuse(error.clone());

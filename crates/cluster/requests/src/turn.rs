@@ -15,7 +15,7 @@ use slipring_tasks::let_others_run;
 
 use crate::batching::mailbox::{Delivery, Mailbox};
 use crate::call::{Call, CallOptions};
-use crate::commands::{self, Commands};
+use crate::commands::{Commands, admitting};
 use crate::commit::Committers;
 use crate::entrance::{Address, ToMailbox, call_after_fence, enter, enter_with_future};
 use crate::local_node::arrival::Arrival;
@@ -164,7 +164,7 @@ pub fn submit_commands<C: Commands, T>(
     commands: C,
 ) -> Delivery<C::Replies> {
     let RequestBatch { requests, committers } = &mut turn.batch;
-    commands::enter(requests, committers, address, commands, ToMailbox { mailbox, convert: Ok })
+    admitting::enter(requests, committers, address, commands, ToMailbox { mailbox, convert: Ok })
 }
 
 /// Announces writes that may each run for long, such as scripts. Until the turn runs, those on the only copy share their batches with

@@ -116,7 +116,7 @@ where
         let asked =
             Asked { client: self.client, method: request.method().clone(), uri: request.uri().clone() };
         let end = End { asked, origin, is_http1: request.version() < Version::HTTP_2, guard: self.clone() };
-        let verdict = self.write_scope.judge(&request);
+        let verdict = self.write_scope.judge(&request, grpc::is_grpc(request.headers()));
         if let Some(refusal) = self.refusal(&request, verdict) {
             let body = request.into_body();
             return Box::pin(async move {

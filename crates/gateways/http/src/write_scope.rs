@@ -10,8 +10,6 @@ use slipring_model::BucketId;
 use slipring_node::Node;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 
-use crate::grpc;
-
 /// The first line of a connection that may write only to global buckets. The Redis port accepts the same line as a command.
 ///
 /// It is no HTTP request, so a node that does not know it closes the connection.
@@ -97,12 +95,12 @@ impl WriteScope {
         Ok((Self::Global, stream))
     }
 
-    pub(crate) fn judge<B>(self, request: &Request<B>) -> Verdict {
+    pub(crate) fn judge<B>(self, request: &Request<B>, is_grpc: bool) -> Verdict {
         if self == Self::All {
             return Verdict::Allowed;
         }
         let path = request.uri().path();
-        let is_read = match grpc::is_grpc(request.headers()) {
+        let is_read = match is_grpc {
             true => path.strip_prefix("/slipring.v1.").is_some_and(|method| GRPC_READS.contains(&method)),
             false => matches!(*request.method(), Method::GET | Method::HEAD),
         };

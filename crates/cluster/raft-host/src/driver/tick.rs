@@ -126,7 +126,7 @@ pub(super) fn run(host: &ShardHost, shards: &[Arc<Shard>], place: Place, duties:
         }
     }
     drop(stepping);
-    outbox.borrow_mut().send(host);
+    outbox.borrow_mut().send(&host.local);
 }
 
 fn count_busy(shard: &Shard, may_split: bool, from: Moment, until: Moment) {

@@ -4,7 +4,7 @@ use slipring_model::Error;
 use slipring_replica::Proposal;
 use slipring_requests::Progress;
 
-use super::run_job::JobRunner;
+use super::job_runner::JobRunner;
 use super::watched_keys::{self, ExpiredFields};
 use super::{ReplicaContext, conversion};
 use crate::message::{AdminOutcome, AdminTask, is_flushing};

@@ -9,10 +9,10 @@ use slipring_tasks::warn_limited;
 
 use super::ReplicaContext;
 use super::eviction::Limiter;
-use super::leader::OwnLog;
 use super::ledger::Ledger;
 use super::migration::migrate;
 use super::new_ttls::NewTtls;
+use super::own_log::OwnLog;
 use super::recount::Recount;
 use super::upkeep::Upkeep;
 
@@ -41,7 +41,11 @@ impl Chores {
     ) -> Totals {
         let totals = log.raft.log().totals();
         let is_drained = log.raft.applied().0 == log.raft.log().last();
-        let counted = self.recount(ctx, proposal, ledger, is_drained);
+        let counted =
+            self.recount.as_mut().and_then(|recount| recount.step(ctx, proposal, ledger, is_drained));
+        if counted.is_some() {
+            self.recount = None;
+        }
         if is_upkeep_due {
             // A migration waits for the next proposal after the end of a count.
             let is_migrating = counted.is_some() || migrate(ctx, log.unmigrated, proposal);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use slipring_model::planted;
+use slipring_model::{Moment, planted};
 use slipring_raft::Raft;
 
 use super::leader::Leader;
@@ -90,6 +90,10 @@ impl Replica {
 }
 
 impl Leader {
+    fn next_proposal(&self, ctx: &ReplicaContext<'_>, raft: &Raft) -> Option<Moment> {
+        self.in_flight.next_proposal(ctx, raft, self.chores.upkeep.holds_writes())
+    }
+
     fn may_propose(&self, ctx: &ReplicaContext<'_>, raft: &Raft) -> bool {
         self.next_proposal(ctx, raft).is_some_and(|next| next <= ctx.tick.now)
     }

@@ -19,7 +19,7 @@ use slipring_service::{Context, KeyEvent};
 use slipring_storage::Write;
 
 use super::apply::image_bytes_max;
-use super::leader::{Leader, OwnLog};
+use super::own_log::OwnLog;
 use super::{ReplicaContext, lock_waits};
 use crate::queues::ROUND_SPACING;
 
@@ -168,29 +168,32 @@ impl InFlight {
         self.changes.apply_first(bucket, also)?;
         Ok(self.entries.pop_front().expect("both queues have the same entries").sequel)
     }
-}
 
-impl Leader {
     /// The moment from which the next proposal of writes may begin. `None` if it must wait for a commit.
-    pub(super) fn next_proposal(&self, ctx: &ReplicaContext<'_>, raft: &Raft) -> Option<Moment> {
+    pub(super) fn next_proposal(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        raft: &Raft,
+        are_writes_held: bool,
+    ) -> Option<Moment> {
         if !raft.accepts_changes() {
             return None;
         }
-        let (in_flight, now) = (&self.in_flight, ctx.tick.now);
-        let Some((first, last)) = in_flight.entries.front().zip(in_flight.entries.back()) else {
+        let now = ctx.tick.now;
+        let Some((first, last)) = self.entries.front().zip(self.entries.back()) else {
             return Some(Moment(0));
         };
-        let must_wait = in_flight.needs_drain
+        let must_wait = self.needs_drain
             // The only voter syncs one batch at a time, so smaller entries would be committed no earlier.
-            || raft.is_only_voter() && !in_flight.was_full
-            || in_flight.entries.len() >= ENTRIES_MAX
+            || raft.is_only_voter() && !self.was_full
+            || self.entries.len() >= ENTRIES_MAX
             || raft.log().bytes_between(first.id.index - 1, last.id.index) >= BYTES_MAX
             || now.since(first.began) >= AGE_MAX
-            || self.chores.upkeep.holds_writes()
+            || are_writes_held
             // The room for a change is judged by the stored records.
             || ctx.disk().room(BYTES_MAX) != Room::Ample
             || ctx.room_of_others() != Room::Ample;
         // Where a commit is quicker than the spacing, the writes that arrive during it share the next entry.
-        (!must_wait).then(|| if in_flight.was_full { now } else { last.began.after(ROUND_SPACING) })
+        (!must_wait).then(|| if self.was_full { now } else { last.began.after(ROUND_SPACING) })
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! `dispatch` chooses its jobs, `propose` runs them, and `chores` adds its own changes.
 
-use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use slipring_model::{EventClass, Position, record_name};
-use slipring_raft::{Effect, Raft};
+use slipring_model::{EventClass, Moment, Position, record_name};
+use slipring_raft::Raft;
+use slipring_replica::locks::Target;
 use slipring_replica::{Proposed, changes};
 use slipring_service::keyspace::Waiter;
 use slipring_service::{Cell, KeyEvent};
@@ -19,6 +19,7 @@ use super::eviction;
 use super::in_flight::{InFlight, Sequel};
 use super::ledger::Ledger;
 use super::new_ttls::NewTtls;
+use super::own_log::OwnLog;
 use super::pages::sum_of;
 use super::recount::Recount;
 use super::sleep::{EXPIRY_MARGIN_MS, SLEEP_TICKS_MAX};
@@ -49,16 +50,6 @@ pub(super) struct Leader {
     waiters: Waiters,
     /// The ticks since the last sum.
     ticks: u32,
-}
-
-/// The parts of its replica that a leader uses to propose.
-pub(super) struct OwnLog<'r> {
-    pub(super) raft: &'r mut Raft,
-    pub(super) effects: &'r mut Vec<Effect>,
-    /// The keys that may need a migration.
-    pub(super) unmigrated: &'r mut Option<RangeInclusive<Position>>,
-    pub(super) uses_leases: bool,
-    pub(super) page_cache_bytes: usize,
 }
 
 impl Replica {
@@ -174,6 +165,23 @@ impl Replica {
 }
 
 impl Leader {
+    /// Follows the applied entries and the released locks.
+    #[inline]
+    pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>, raft: &Raft) {
+        if !self.in_flight.has_locks && ctx.shard.id.of == 1 {
+            return;
+        }
+        let locks = &mut self.in_flight.locks;
+        locks.note_applied(raft.applied().1.revision);
+        let is_unsettled = locks.is_unapplied(Target::Shard) || self.ledger.has_prepared_by(Moment(u64::MAX));
+        ctx.shard.is_unsettled.store(is_unsettled, Ordering::Release);
+        if !locks.take_released() {
+            return;
+        }
+        ctx.shard.host.metrics.wounds.inc_by(locks.take_wounded());
+        ctx.shard.queues.lock().unpark();
+    }
+
     /// Answers the jobs of confirmed rounds. Returns whether there were any.
     pub(super) fn answer_confirmed(
         &self,

@@ -1,35 +1,11 @@
 //! Jobs that meet the locks of transactions across shards. They are parked, and all try again when a lock is released.
 
-use std::sync::atomic::Ordering;
-
-use slipring_model::Moment;
-use slipring_raft::Raft;
 use slipring_replica::Proposal;
 use slipring_replica::locks::{Age, Contender, Locks, Mode, Target};
 
 use super::ReplicaContext;
-use super::leader::Leader;
 use crate::job::{Job, LockWait, Task};
 use crate::step::Action;
-
-impl Leader {
-    /// Follows the applied entries and the released locks.
-    #[inline]
-    pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>, raft: &Raft) {
-        if !self.in_flight.has_locks && ctx.shard.id.of == 1 {
-            return;
-        }
-        let locks = &mut self.in_flight.locks;
-        locks.note_applied(raft.applied().1.revision);
-        let is_unsettled = locks.is_unapplied(Target::Shard) || self.ledger.has_prepared_by(Moment(u64::MAX));
-        ctx.shard.is_unsettled.store(is_unsettled, Ordering::Release);
-        if !locks.take_released() {
-            return;
-        }
-        ctx.shard.host.metrics.wounds.inc_by(locks.take_wounded());
-        ctx.shard.queues.lock().unpark();
-    }
-}
 
 /// Tells the locks which jobs still wait, before a proposal of writes.
 pub(super) fn reserve(ctx: &ReplicaContext<'_>, locks: &mut Locks) {

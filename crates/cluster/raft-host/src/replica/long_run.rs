@@ -146,7 +146,7 @@ pub(super) fn run_apart<R>(
         return None;
     }
     if let Some(outbox) = ctx.tick.outbox {
-        outbox.borrow_mut().send(&ctx.shard.host);
+        outbox.borrow_mut().send(ctx.local);
     }
     let local = ctx.local;
     let now = local.now();

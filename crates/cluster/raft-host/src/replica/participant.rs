@@ -14,8 +14,8 @@ use slipring_service::ledger::{Line, ShardWrites, TransactionId};
 
 use super::ReplicaContext;
 use super::admin_tasks::check_not_restoring;
+use super::job_runner::JobRunner;
 use super::ledger::{Ledger, Stage, targets_of};
-use super::run_job::JobRunner;
 use crate::load::Counted;
 use crate::step::{Action, Reading, Step, StepAnswer};
 

@@ -17,9 +17,11 @@ use slipring_tasks::warn_limited;
 
 use super::ReplicaContext;
 use super::in_flight::Sequel;
-use super::leader::{Leader, OwnLog};
+use super::job_runner::JobRunner;
+use super::leader::Leader;
+use super::own_log::OwnLog;
 use super::receipts::Earlier;
-use super::run_job::{CHANGED_BYTES_MAX, JobBatch, JobRunner, SortedJobs};
+use super::run_job::{CHANGED_BYTES_MAX, JobBatch, SortedJobs};
 use super::time::entry_time_ms;
 use crate::job::{Answers, Job, Task};
 use crate::message::AdminTask;

@@ -9,7 +9,6 @@ use slipring_replica::{Proposal, Proposed};
 use slipring_tasks::warn_limited;
 
 use super::ReplicaContext;
-use super::chores::Chores;
 use super::ledger::Ledger;
 
 pub(super) struct Recount {
@@ -38,6 +37,30 @@ impl Recount {
         self.is_due
     }
 
+    /// Takes the next step on a proposal of writes without changes. Returns the size before that proposal, once it is known.
+    pub(super) fn step(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        proposal: &mut Proposal<'_>,
+        ledger: &mut Ledger,
+        is_drained: bool,
+    ) -> Option<u64> {
+        if is_drained && std::mem::take(&mut self.is_due) {
+            match self.count(*ctx.range().end(), proposal, ledger) {
+                Ok(None) => {}
+                Ok(Some(bytes)) => {
+                    ctx.shard.is_uncounted.store(false, Ordering::Relaxed);
+                    return Some(bytes);
+                }
+                Err(error) => {
+                    warn_limited!(shard = %ctx.shard.id, %error, "the bytes of a shard cannot be counted")
+                }
+            }
+        }
+        proposal.count_until(self.next);
+        None
+    }
+
     /// Returns the size of the shard after the last piece.
     fn count(
         &mut self,
@@ -52,33 +75,5 @@ impl Recount {
         self.next = next;
         self.bytes += bytes;
         Ok(None)
-    }
-}
-
-impl Chores {
-    /// Takes the next step on a proposal of writes without changes. Returns the size before that proposal, once it is known.
-    pub(super) fn recount(
-        &mut self,
-        ctx: &ReplicaContext<'_>,
-        proposal: &mut Proposal<'_>,
-        ledger: &mut Ledger,
-        is_drained: bool,
-    ) -> Option<u64> {
-        let recount = self.recount.as_mut()?;
-        if is_drained && std::mem::take(&mut recount.is_due) {
-            match recount.count(*ctx.range().end(), proposal, ledger) {
-                Ok(None) => {}
-                Ok(Some(bytes)) => {
-                    self.recount = None;
-                    ctx.shard.is_uncounted.store(false, Ordering::Relaxed);
-                    return Some(bytes);
-                }
-                Err(error) => {
-                    warn_limited!(shard = %ctx.shard.id, %error, "the bytes of a shard cannot be counted")
-                }
-            }
-        }
-        proposal.count_until(recount.next);
-        None
     }
 }

@@ -6,18 +6,18 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use slipring_model::{Error, Moment, Position, planted};
-use slipring_raft::{NewReceipts, Raft};
+use slipring_raft::NewReceipts;
 use slipring_replica::locks::{Contender, Mode, Obstacle, Target};
 use slipring_replica::{Proposal, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use smallvec::SmallVec;
 
 use super::admin_tasks::{check_not_restoring, is_restoring};
+use super::job_runner::JobRunner;
 use super::ledger::Ledger;
 use super::long_run::{self, run_apart, run_long};
 use super::participant::Stepped;
-use super::receipts::{self, Earlier};
-use super::watched_keys::RecentDeletions;
+use super::receipts;
 use super::{ReplicaContext, lock_waits};
 use crate::job::{Answers, Job, PeerJob, Task, unknown};
 use crate::load::Counted;
@@ -34,15 +34,6 @@ pub(super) const CHANGED_BYTES_MAX: usize = 1024 * 1024;
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The keys that are prefetched together.
 const PREFETCH_KEYS: usize = 32;
-
-/// What the jobs of a proposal may read of their leader.
-pub(super) struct JobRunner<'r> {
-    pub(super) raft: &'r Raft,
-    pub(super) deletions: &'r RecentDeletions,
-    /// The position that the removal of flushed keys has reached.
-    pub(super) flush_position: Option<Position>,
-    pub(super) earlier: &'r Earlier,
-}
 
 /// The jobs that run on one proposal, sorted by their results.
 pub(super) struct JobBatch<'l> {

@@ -14,7 +14,8 @@ use slipring_raft::{Base, Body, Control, Entry, EntryId, Notes, Totals, Vote};
 use slipring_tasks::warn_limited;
 
 use super::eviction::Uses;
-use super::leader::{Leader, OwnLog};
+use super::leader::Leader;
+use super::own_log::OwnLog;
 use super::propose::Basis;
 use super::time::{HeardTime, entry_time_ms};
 use super::watched_keys::RecentDeletions;

@@ -15,7 +15,7 @@ use slipring_requests::Progress;
 use slipring_service::Kind;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::run_job::JobRunner;
+use super::job_runner::JobRunner;
 use super::{Replica, ReplicaContext};
 
 /// The leaders of a bucket remember so many deletions.

@@ -1,0 +1,16 @@
+//! What a leader borrows from its replica, so that its own state stays apart from that of every role.
+
+use std::ops::RangeInclusive;
+
+use slipring_model::Position;
+use slipring_raft::{Effect, Raft};
+
+/// The parts of its replica that a leader uses to propose.
+pub(super) struct OwnLog<'r> {
+    pub(super) raft: &'r mut Raft,
+    pub(super) effects: &'r mut Vec<Effect>,
+    /// The keys that may need a migration.
+    pub(super) unmigrated: &'r mut Option<RangeInclusive<Position>>,
+    pub(super) uses_leases: bool,
+    pub(super) page_cache_bytes: usize,
+}

@@ -197,9 +197,9 @@ def check_only_global_writes(proxy, node):
         wire.ask("RESET")
         assert advice in error_of(wire.ask("SET", "stray", 1))
         assert "Sentinel client would leave" in error_of(wire.ask("SENTINEL", "MASTERS"))
-    shell = slipring("cli", "SET", "stray", "1", node=proxy, check=False)
-    assert advice in shell.stdout + shell.stderr
         assert wire.ask("PUBLISH", "news", "hello") == 0
+    shell = slipring("--node", proxy.http, "cli", "SET", "stray", "1", check=False)
+    assert advice in shell.stdout + shell.stderr
 
     assert http(proxy, "GET", "/v1/kv/default/home")[:2] == (200, node.http.encode())
     assert http(proxy, "PUT", "/v1/kv/carts/stray", data=b"1")[0] < 300

@@ -91,8 +91,10 @@ fn shards_share_one_append_one_sync_and_two_messages_in_a_tick() {
     for shards in [1, 8, 64] {
         let mut clients = Clients::with_shards(0, shards);
         clients.reads = ReadMode::Lease;
-        let world = World::new(1, Size { founders: HOSTS, hosts: HOSTS }, Some(Arc::new(clients)));
+        let mut world = World::new(1, Size { founders: HOSTS, hosts: HOSTS }, Some(Arc::new(clients)));
         world.network.limit_delay(TICK_MS);
+        // Each shard needs a partition.
+        world.hosts.iter_mut().for_each(|host| host.partition_bits = 6);
         let report = run_world(world, Plan::default(), |world, _| {
             form_cluster(world)?;
             world.run_for(SETTLING_MS)?;

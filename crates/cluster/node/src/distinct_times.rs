@@ -17,13 +17,14 @@ impl DistinctTimes {
     /// A time in Unix microseconds that begins at `now_ms`, and exceeds all that were handed out for it and just before it.
     pub(crate) fn next_us(&self, now_ms: u64) -> u64 {
         let mut recent = self.0.lock();
+        // Another shard may have begun this millisecond before an earlier one overflowed into it.
+        let window = now_ms.saturating_sub(OVERFLOW_MS_MAX)..=now_ms;
+        let near = recent.iter().filter(|(at_ms, _)| window.contains(at_ms));
+        let now_us = near.map(|(_, next_us)| *next_us).fold(now_ms * 1000, u64::max);
         if let Some((_, next_us)) = recent.iter_mut().rev().find(|(at_ms, _)| *at_ms == now_ms) {
-            *next_us += 1;
-            return *next_us - 1;
+            *next_us = now_us + 1;
+            return now_us;
         }
-        let just_before = now_ms.saturating_sub(OVERFLOW_MS_MAX)..now_ms;
-        let earlier = recent.iter().filter(|(at_ms, _)| just_before.contains(at_ms));
-        let now_us = earlier.map(|(_, next_us)| *next_us).fold(now_ms * 1000, u64::max);
         if recent.len() == MILLISECONDS_KEPT {
             recent.pop_front();
         }
@@ -51,5 +52,13 @@ mod tests {
             }
         }
         assert_eq!(last_us, [100_050_000, 40_050_000]);
+    }
+
+    #[test]
+    fn time_rises_if_a_shard_overflows_into_the_millisecond_of_another() {
+        let times = DistinctTimes::default();
+        assert_eq!(times.next_us(100_001), 100_001_000);
+        let last_us = (0..1500).map(|_| times.next_us(100_000)).max();
+        assert_eq!((last_us, times.next_us(100_001)), (Some(100_001_499), 100_001_500));
     }
 }

@@ -42,7 +42,7 @@ const CALLGRIND: [&str; 17] = [
     // disable the count elsewhere, unless the last one follows them.
     "--toggle-collect=openraft::core::raft_core::RaftCore*::main::{{closure}}",
     "--toggle-collect=*HeldPartitions::leftovers",
-    "--toggle-collect=*Bucket>::brief_page",
+    "--toggle-collect=*ShardState::brief_page",
     "--toggle-collect=*pages::sum_of",
     "--collect-atstart=yes",
 ];

@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import strong
-from conftest import wait_until
-from wire import NO_ARRAY, OK, Wire, error_of
+from conftest import http, wait_until
+from wire import NO_ARRAY, OK, Wire, encoded, error_of
 
 pytestmark = pytest.mark.usefixtures("many_files")
 
@@ -30,6 +30,10 @@ def connect(ring, number):
     yield on
     for wire in opened:
         wire.close()
+
+
+def request(*words):
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(encoded(word)), encoded(word)) for word in words)
 
 
 def blocked(wire):
@@ -61,6 +65,54 @@ def test_change_on_another_node_ends_the_wait(connect, waiting, waking, reply):
     wire.send("PING")
     connect(2).ask(*waking.split())
     assert [wire.read(), wire.read()] == [reply, ("+", "PONG")]
+
+
+@pytest.mark.parametrize(
+    ("waiting", "adding", "removing", "reply"),
+    [
+        ("BLPOP k 0", "LPUSH k a", "DEL k", [b"k", b"a"]),
+        ("BLPOP k 0", "LPUSH k a", "LPOP k", [b"k", b"a"]),
+        ("BLPOP k 0", "LPUSH k a", "SET k text", [b"k", b"a"]),
+        ("BLPOP k 0", "LPUSH k a", "LTRIM k 1 0", [b"k", b"a"]),
+        ("BLPOP k 0", "LPUSH k a", "PEXPIRE k 0", [b"k", b"a"]),
+        ("BLPOP k 0", "LPUSH k a", "RENAME k other", [b"k", b"a"]),
+        ("BLPOP k 0", "LPUSH k a", "EVAL redis.call('DEL',KEYS[1]) 1 k", [b"k", b"a"]),
+        ("BZPOPMIN k 0", "ZADD k 1 a", "ZREM k a", [b"k", b"a", b"1"]),
+        ("XREAD BLOCK 0 STREAMS k $", "XADD k 5-1 f v", "DEL k", [[b"k", [[b"5-1", [b"f", b"v"]]]]]),
+        ("XREAD BLOCK 0 STREAMS k $", "XADD k 5-1 f v", "XTRIM k MAXLEN 0", [[b"k", [[b"5-1", [b"f", b"v"]]]]]),
+    ],
+)
+def test_waiter_is_served_before_the_next_command_empties_its_key(connect, waiting, adding, removing, reply):
+    for node in range(3):
+        other = connect(node + 1)
+        other.ask("DEL", "k")
+        wire = block(connect, node, *waiting.split())
+        other.socket.sendall(request(*adding.split()) + request(*removing.split()))
+        assert wire.read() == reply
+        other.read(), other.read()
+
+
+def test_all_waiters_are_served_before_a_deletion_and_pushes_do_not_wait(ring, connect):
+    def entries():
+        pages = [http(node, "GET", "/metrics")[1] for node in ring.nodes]
+        return sum(int(page.split(b"\nslipring_shard_entries_total ")[1].split()[0]) for page in pages)
+
+    waiters = [block(connect, node, "BRPOP", "k", 0) for node in range(3)]
+    other, before = connect(0), entries()
+    other.socket.sendall(b"".join(request("LPUSH", "k", number) for number in range(200)) + request("DEL", "k"))
+    assert sorted(wire.read() for wire in waiters) == [[b"k", b"0"], [b"k", b"1"], [b"k", b"2"]]
+    assert [other.read() for _ in range(201)][-1] == 1
+    assert entries() - before < 20
+
+
+def test_transaction_that_adds_and_removes_data_serves_no_waiter(connect):
+    wire, other = block(connect, 1, "BLPOP", "k", 0), connect(2)
+    for words in (["MULTI"], ["LPUSH", "k", "hidden"], ["DEL", "k"]):
+        other.ask(*words)
+    assert other.ask("EXEC") == [1, 1]
+    assert other.ask("EVAL", "redis.call('LPUSH', KEYS[1], 'hidden') return redis.call('DEL', KEYS[1])", 1, "k") == 1
+    other.ask("LPUSH", "k", "shown")
+    assert wire.read() == [b"k", b"shown"]
 
 
 def test_clients_wake_each_other_on_every_node(connect):

@@ -85,8 +85,9 @@ impl Peering {
     ///
     /// # Errors
     /// `Unavailable`: there is a dispute.
+    #[inline]
     pub fn check_undisputed(&self) -> Result<(), Error> {
-        match self.dispute() {
+        match self.disputes.has_any().then(|| self.dispute()).flatten() {
             Some(dispute) => Err(Error::unavailable(format!("this node answers no client: {dispute}"))),
             None => Ok(()),
         }

@@ -131,7 +131,10 @@ impl Driver {
     fn begin_sync(&mut self, kind: SyncKind, mut waiting: Vec<(Arc<Shard>, PendingSync)>) {
         // Planted bug: the shards of a tick acknowledge once their shared sync has begun.
         if planted("AckBeforeSharedSync") {
-            waiting.drain(..).for_each(|(shard, sync)| end_for(&shard, &sync, true));
+            for (shard, sync) in waiting.drain(..) {
+                sync.end(true);
+                shard.wake_replica();
+            }
         }
         let (sender, done) = oneshot::channel();
         self.host.local.stores.syncer.wait(match kind {
@@ -144,7 +147,8 @@ impl Driver {
     fn end_sync(&mut self, has_succeeded: bool) {
         let ended = self.syncs.pop_front().expect("a sync was under way");
         for (shard, sync) in ended.waiting {
-            end_for(&shard, &sync, has_succeeded);
+            sync.end(has_succeeded);
+            shard.join_tick();
         }
     }
 
@@ -175,7 +179,11 @@ impl Driver {
 }
 
 impl Timer {
+    #[inline]
     fn add(&mut self, shards: &mut Vec<Arc<Shard>>, duration: Duration) {
+        if shards.is_empty() {
+            return;
+        }
         for shard in shards.drain(..) {
             self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(duration)));
             if !self.shards.iter().any(|listed| Arc::ptr_eq(listed, &shard)) {
@@ -188,9 +196,4 @@ impl Timer {
         self.sleep = None;
         self.shards.drain(..)
     }
-}
-
-fn end_for(shard: &Shard, sync: &PendingSync, has_succeeded: bool) {
-    sync.end(has_succeeded);
-    shard.wake_replica();
 }

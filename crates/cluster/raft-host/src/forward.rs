@@ -65,6 +65,9 @@ fn forward_all(host: &ShardHost, shards: &[Arc<Shard>]) {
         let Some((leader, numbers, message)) = take_jobs(shard, &view) else { continue };
         bytes += message.bytes();
         let envelope = outbox.push(&host.local, leader.node, shard.id, &message);
+        if !posted.iter().any(|earlier: &Posted<'_>| earlier.envelope == envelope) {
+            host.metrics.job_messages.inc();
+        }
         posted.push(Posted { shard, leader, envelope, numbers });
     }
     let unsent = outbox.send(&host.local);

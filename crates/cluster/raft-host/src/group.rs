@@ -11,7 +11,7 @@ use bytes::Bytes;
 use slipring_model::{Error, Moment, Position};
 use slipring_replica::fetched::Wanted;
 use slipring_replica::locks::Target;
-use slipring_requests::{Pipeline, Requests, ShardRequest};
+use slipring_requests::{Item, Pipeline, Requests};
 
 /// A group takes no further request after so many commands.
 const COMMANDS_MAX: usize = 128;
@@ -58,7 +58,7 @@ impl Member {
         now.since(self.since) > PATIENCE
     }
 
-    fn requests(&mut self) -> impl Iterator<Item = &mut ShardRequest> {
+    fn requests(&mut self) -> impl Iterator<Item = &mut Item> {
         self.pipeline.requests_mut().take(self.count)
     }
 }
@@ -88,7 +88,7 @@ impl Group {
         self.0.iter().map(|member| &*member.pipeline)
     }
 
-    pub(crate) fn requests(&mut self) -> impl Iterator<Item = &mut ShardRequest> {
+    pub(crate) fn requests(&mut self) -> impl Iterator<Item = &mut Item> {
         self.0.iter_mut().flat_map(Member::requests)
     }
 
@@ -112,10 +112,7 @@ impl Group {
     }
 
     /// Runs the requests in order, while `run` returns that there is room for more.
-    pub(crate) fn run(
-        &mut self,
-        mut run: impl FnMut(&mut ShardRequest) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
+    pub(crate) fn run(&mut self, mut run: impl FnMut(&mut Item) -> Result<bool, Error>) -> Result<(), Error> {
         let mut has_room = true;
         for member in &mut self.0 {
             let mut ran = 0;
@@ -134,7 +131,7 @@ impl Group {
         Ok(())
     }
 
-    /// See [`ShardRequest::set_between_runs`].
+    /// See [`Item::set_between_runs`].
     pub(crate) fn set_between_runs(&mut self, is_between_runs: bool) {
         for request in self.requests() {
             request.set_between_runs(is_between_runs);
@@ -174,7 +171,7 @@ impl Group {
     }
 }
 
-fn lane_of(request: &ShardRequest, shards: u8) -> Option<Lane> {
+fn lane_of(request: &Item, shards: u8) -> Option<Lane> {
     let names = request
         .may_share_transaction()
         .then(|| request.declared_names())

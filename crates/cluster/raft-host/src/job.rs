@@ -32,6 +32,8 @@ pub(crate) struct Job {
     pub(crate) wait: Option<Box<LockWait>>,
     /// Whether its first request is known to need more than a moment.
     pub(crate) is_long: bool,
+    /// The moment at which it has first left a key to a blocked client.
+    pub(crate) yielded_at: Option<Moment>,
 }
 
 /// The wait of a job for the locks of others.
@@ -288,8 +290,12 @@ impl<'s> Answers<'s> {
         }
     }
 
-    /// Moves the outcomes for peers into an outbox.
     #[inline]
+    pub(crate) fn has_outcomes(&self) -> bool {
+        !self.for_peers.is_empty()
+    }
+
+    /// Moves the outcomes for peers into an outbox.
     pub(crate) fn post(&mut self, outbox: &mut Outbox) {
         while let Some(PeerOutcomes { to: (node, term), outcomes, .. }) = self.for_peers.pop() {
             outbox.push(

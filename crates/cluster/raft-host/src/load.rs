@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slipring_model::{Moment, Position, limits};
-use slipring_requests::ShardRequest;
+use slipring_requests::Item;
 use slipring_wire::ShardLoad;
 
 use crate::message::ShardId;
@@ -80,7 +80,7 @@ impl Load {
     }
 
     /// Notes for some of the jobs which half of the shard their first request would reach.
-    pub(crate) fn sample_keys(&self, id: ShardId, request: &ShardRequest) {
+    pub(crate) fn sample_keys(&self, id: ShardId, request: &Item) {
         if !self.jobs.fetch_add(1, Ordering::Relaxed).is_multiple_of(JOBS_PER_SAMPLE)
             || id.of == limits::BUCKET_SHARDS_MAX
         {

@@ -8,6 +8,7 @@ use prometheus_client::registry::Registry;
 pub(crate) struct Metrics {
     pub(crate) elections: Counter,
     pub(crate) ticks: Counter,
+    pub(crate) job_messages: Counter,
     pub(crate) entries: Counter,
     pub(crate) entry_bytes: Counter,
     pub(crate) read_rounds: Counter,
@@ -48,6 +49,11 @@ impl Metrics {
                 "shard_ticks",
                 "Rounds of work on the ready shards, each with at most one WAL append",
                 &all.ticks,
+            ),
+            (
+                "shard_job_messages",
+                "Messages in which this node sent jobs to the leaders of shards",
+                &all.job_messages,
             ),
             ("shard_entries", "Entries with changes that this node made as a leader", &all.entries),
             ("shard_entry_bytes", "Bytes of the changes and receipts in these entries", &all.entry_bytes),

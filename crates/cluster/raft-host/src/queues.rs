@@ -183,6 +183,16 @@ impl Queues {
         }
     }
 
+    /// Gives the buffer of jobs that have run to a queue that has none.
+    #[inline]
+    pub(crate) fn recycle(&mut self, empty: VecDeque<Job>) {
+        if let Some(queue) =
+            [&mut self.writes, &mut self.reads].into_iter().find(|queue| queue.capacity() == 0)
+        {
+            *queue = empty;
+        }
+    }
+
     /// Lets the parked jobs run first in the next proposal of writes, the oldest first.
     pub(crate) fn unpark(&mut self) {
         self.parked.sort_by_key(|job| job.wait.as_ref().map(|wait| wait.age));

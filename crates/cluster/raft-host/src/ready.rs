@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 /// A list of members, each at most once. It keeps no member alive, because each refers to its list.
 pub(crate) struct ReadyList<T> {
@@ -28,16 +29,26 @@ impl<T> ReadyList<T> {
         }
     }
 
+    /// As [`Self::add`], for the task of this list, which takes the members next.
+    #[inline]
+    pub(crate) fn add_own(&self, member: &T, handle: &Weak<T>) {
+        if !(self.flag)(member).swap(true, Ordering::AcqRel) {
+            self.members.lock().push(Weak::clone(handle));
+        }
+    }
+
     /// Waits for a member. The list may still be empty afterwards.
-    pub(crate) async fn wait(&self) {
-        self.has_any.notified().await;
+    pub(crate) fn wait(&self) -> Notified<'_> {
+        self.has_any.notified()
     }
 
     /// Moves all members to the end of `ready`.
     pub(crate) fn take(&self, ready: &mut Vec<Arc<T>>) {
-        for member in self.members.lock().drain(..).filter_map(|member| member.upgrade()) {
+        let mut members = self.members.lock();
+        for member in members.iter().filter_map(Weak::upgrade) {
             (self.flag)(&member).swap(false, Ordering::AcqRel);
             ready.push(member);
         }
+        members.clear();
     }
 }

@@ -105,9 +105,17 @@ fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, epoch: u64, f
         let (number, deadline, doubt) = (one.number, one.deadline(now), one.doubt);
         let peer = Some(Box::new(Peer { node, origin, term, response: None, is_postponed: false }));
         match Task::decode(host, one.task) {
-            Ok(task) => {
-                jobs.push(Job { task, number, deadline, epoch, doubt, peer, wait: None, is_long: false })
-            }
+            Ok(task) => jobs.push(Job {
+                task,
+                number,
+                deadline,
+                epoch,
+                doubt,
+                peer,
+                wait: None,
+                is_long: false,
+                yielded_at: None,
+            }),
             Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),
         }
     }

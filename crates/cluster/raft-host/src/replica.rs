@@ -29,6 +29,7 @@ mod own_log;
 mod pages;
 mod participant;
 mod propose;
+mod reads;
 mod receipts;
 mod recount;
 mod recovery;
@@ -195,7 +196,7 @@ impl<'s> ReplicaContext<'s> {
     /// Sends the outcomes for peers at the end of the tick.
     #[inline]
     fn post(&self, answers: &mut Answers<'_>) {
-        if let Some(outbox) = self.tick.outbox {
+        if let Some(outbox) = self.tick.outbox.filter(|_| answers.has_outcomes()) {
             answers.post(&mut outbox.borrow_mut());
         }
     }
@@ -298,7 +299,8 @@ impl Replica {
         if is_synced {
             self.input(Input::Synced);
         }
-        if self.epoch != ctx.view.epoch() {
+        let has_new_layout = self.epoch != ctx.view.epoch();
+        if has_new_layout {
             self.aim(ctx);
         }
         // A promise must count from after the arrival of its request. The only voter gives and needs none.
@@ -306,6 +308,7 @@ impl Replica {
             self.raft.set_uptime(ctx.local.peering.time.uptime());
         }
         let has_ticked = events.iter().any(|event| matches!(event, Event::Tick));
+        let has_news = is_synced || has_slept || has_new_layout || !events.is_empty();
         if ctx.local.peering.may_serve() {
             for event in events.drain(..) {
                 self.handle(ctx, event);
@@ -317,7 +320,10 @@ impl Replica {
         events.shrink_to(EVENTS_KEPT);
         self.events = events;
         self.renew_keepalive(ctx, has_ticked || has_slept);
-        self.raft.count_answers();
+        // The last step has ended with a count.
+        if has_news {
+            self.raft.count_answers();
+        }
         Ok(())
     }
 
@@ -403,6 +409,7 @@ impl Replica {
                         record.is_none_or(|record| Cell::decode(&record).is_ok_and(|cell| !cell.has_value()))
                     });
                 if let Some(leader) = &mut self.leader {
+                    leader.waiters.end_turns_at(&name);
                     leader.wake(ctx, &name, has_value);
                 }
             }

@@ -11,8 +11,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, Moment, Room, limits};
 use slipring_raft::EntryId;
-use slipring_replica::{Proposal, View, too_late};
-use slipring_requests::{Progress, ShardRequest, busy};
+use slipring_replica::{Proposal, View, Workspace, too_late};
+use slipring_requests::{Item, Pipeline, Progress, Site, TransactionItem, busy};
 use slipring_service::ledger::Line;
 use slipring_tasks::lock_unless_crowded;
 use slipring_wire::OwnShard;
@@ -26,7 +26,7 @@ use crate::load::Load;
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, LeaderId, Proof, Queues};
 use crate::ready::ReadyList;
-use crate::replica::{GRACE, Replica, ReplicaContext, check_moment};
+use crate::replica::{GRACE, Replica, ReplicaContext, Tick, check_moment};
 use crate::store::Store;
 use crate::watch_index::WatchIndex;
 use lineage::Lineage;
@@ -168,6 +168,12 @@ impl Shard {
         self.ready.drivers.get(self.driver).expect("the node has this driver").add(self, &self.handle);
     }
 
+    /// As [`Self::wake_replica`], for its driver just before a tick.
+    #[inline]
+    pub(crate) fn join_tick(&self) {
+        self.ready.drivers.get(self.driver).expect("the node has this driver").add_own(self, &self.handle);
+    }
+
     pub(crate) fn wake_forwarder(&self) {
         self.ready.forwarder.add(self, &self.handle);
     }
@@ -179,6 +185,7 @@ impl Shard {
         }
     }
 
+    #[inline]
     pub(crate) fn answers(&self) -> Answers<'_> {
         Answers::new(&self.host, self.id)
     }
@@ -211,14 +218,24 @@ impl Shard {
     /// Takes a task of a client of this node. It has entered under the layout `epoch`.
     pub(crate) fn submit(&self, task: Task, deadline: Moment, epoch: u64) {
         let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
-        let job = Job { task, number, deadline, epoch, doubt: None, peer: None, wait: None, is_long: false };
+        let job = Job {
+            task,
+            number,
+            deadline,
+            epoch,
+            doubt: None,
+            peer: None,
+            wait: None,
+            is_long: false,
+            yielded_at: None,
+        };
         let mut queues = self.queues.lock();
         if self.passes_jobs_on() {
             drop(queues);
             return self.pass_on(std::iter::once(job));
         }
         // A pause may have caught this write on its way here, so that a newer one is ahead of it.
-        let is_overtaken = || self.host.local.now() >= deadline && !job.task.is_read();
+        let is_overtaken = || !job.task.is_read() && !self.host.local.peering.time.is_before(deadline);
         let rejection = queues.end.clone().or_else(|| is_full(&queues).then(overloaded));
         if let Some(error) = rejection.or_else(|| is_overtaken().then(too_late)) {
             drop(queues);
@@ -337,9 +354,31 @@ impl Shard {
         self.queues.lock().end.is_some()
     }
 
+    /// Runs the first reads of a pipeline on the caller's task, if this node leads and needs no round. Returns whether they have
+    /// their outcomes.
+    #[inline]
+    pub(crate) fn read_as_leader(&self, pipeline: &mut Pipeline) -> bool {
+        let local = &self.host.local;
+        // With a tick ahead, the reads share its costs, and do not keep the driver from the replica.
+        if !pipeline.is_read() || self.awaits_driver.load(Ordering::Relaxed) || self.passes_jobs_on() {
+            return false;
+        }
+        let Some(mut slot) = self.slot.try_lock() else { return false };
+        let Some(replica) = slot.running().filter(|replica| replica.may_read_at_once()) else { return false };
+        let queues = self.queues.lock();
+        // Only a step ends a sleep.
+        if queues.end.is_some() || queues.sleeping.is_some() || !queues.is_led_by(local.me) {
+            return false;
+        }
+        drop(queues);
+        let view = local.routing.load();
+        let tick = Tick { outbox: None, now: local.now(), may_run_long: false };
+        ReplicaContext::in_tick(self, &view, tick).is_some_and(|ctx| replica.read_at_once(&ctx, pipeline))
+    }
+
     /// Runs a read on this node's records, if its client allows that. A full disk can keep the only copy from leading, and its
     /// records are as good as a leader's then. Returns `None` if the read needs the leader.
-    pub(crate) fn read_here(&self, request: &mut ShardRequest) -> Option<Result<(), Error>> {
+    pub(crate) fn read_here(&self, request: &mut Item) -> Option<Result<(), Error>> {
         let is_allowed = request.accepts_stale();
         let local = &self.host.local;
         let is_stuck =
@@ -348,11 +387,13 @@ impl Shard {
             return None;
         }
         // Only a leader knows the deletions since a revision.
-        if !request.watched().is_empty() || request.leaves_shard() {
+        let transaction = request.transaction();
+        if transaction.is_some_and(|transaction| !transaction.watched().is_empty()) || request.leaves_shard()
+        {
             return None;
         }
         // A leader would send no heartbeats during the read.
-        if request.is_large() && self.queues.lock().is_led_by(local.me) {
+        if transaction.is_some_and(TransactionItem::is_large) && self.queues.lock().is_led_by(local.me) {
             return None;
         }
         // Each reader would block a thread until the run ends.
@@ -364,7 +405,9 @@ impl Shard {
         let view = local.view();
         let bucket = view.bucket(self.id.bucket)?.bucket.shard();
         // The orders of a leader follow changes that are not committed.
-        if slot.replica.as_ref().is_some_and(Replica::has_pending_proposal) && request.is_search() {
+        if slot.replica.as_ref().is_some_and(Replica::has_pending_proposal)
+            && transaction.is_some_and(TransactionItem::is_search)
+        {
             return None;
         }
         let has_prepared = || {
@@ -377,12 +420,15 @@ impl Shard {
             return None;
         }
         let revision = *self.revision.borrow();
-        let mut proposal = Proposal::new(bucket, revision, local.context(&bucket.policy));
+        let mut workspace = Workspace::default();
+        let mut proposal = Proposal::new(bucket, revision, local.context(&bucket.policy), &mut workspace);
         proposal.confine_to(self.id.range());
         let began = local.now();
-        match request
-            .run((self.host.requests(), &view, bucket), &mut proposal, &|| check_moment(local, began))
-        {
+        match request.run(
+            Site { requests: self.host.requests(), view: &view, bucket },
+            &mut proposal,
+            &|| check_moment(local, began),
+        ) {
             // Only the leader has the shard's clock.
             Ok(Progress::Done) if proposal.take_met_expired() && self.leader().is_some() => None,
             Ok(Progress::Done) => Some(Ok(())),

@@ -17,9 +17,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position};
 use slipring_replica::View;
-use slipring_requests::{
-    LocalNode, Pipeline, Requests, ShardLeaders, ShardRequest, ShardRouter, check_resolved,
-};
+use slipring_requests::{LocalNode, Pipeline, Requests, ShardLeaders, ShardRouter, check_resolved};
 use slipring_service::keyspace::Waiter;
 use slipring_storage::{RecordSpace, Unreadable};
 use slipring_tasks::{Boxed, warn_limited};
@@ -351,12 +349,8 @@ impl Shards {
         });
     }
 
-    /// Queues a pipeline for its leader. Before that, `read_here` may answer its first requests.
-    fn route(
-        &self,
-        mut pipeline: Box<Pipeline>,
-        read_here: impl Fn(&Shard, &mut ShardRequest) -> Option<Result<(), Error>>,
-    ) {
+    /// Queues a pipeline for its leader. If the caller may lock the replica, that may answer the first reads at once.
+    fn route(&self, mut pipeline: Box<Pipeline>, may_lock: bool) {
         let buckets = self.buckets.load();
         let all = buckets.get(&pipeline.bucket());
         let shard = all.and_then(|all| all.get(usize::from(pipeline.place(all.len() as u8))));
@@ -365,7 +359,11 @@ impl Shards {
                 Ok(shard) => shard,
                 Err(error) => return pipeline.answer(self.host.requests(), Err(error)),
             };
-        let rest = pipeline.answer_first(self.host.requests(), |request| read_here(shard, request));
+        if may_lock && !pipeline.begins_across_shards() && shard.read_as_leader(&mut pipeline) {
+            return pipeline.answer(self.host.requests(), Ok(()));
+        }
+        let rest =
+            pipeline.answer_first(self.host.requests(), |item| may_lock.then(|| shard.read_here(item))?);
         let Some(pipeline) = rest else { return };
         if pipeline.begins_elsewhere() {
             return self.resume(pipeline);
@@ -382,11 +380,11 @@ impl Shards {
 
 impl ShardRouter for Shards {
     fn submit(&self, pipeline: Box<Pipeline>) {
-        self.route(pipeline, Shard::read_here);
+        self.route(pipeline, true);
     }
 
     fn resume(&self, pipeline: Box<Pipeline>) {
-        self.route(pipeline, |_, _| None);
+        self.route(pipeline, false);
     }
 }
 

@@ -11,7 +11,7 @@
 //! after a checkpoint.
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -20,14 +20,15 @@ use slipring_model::{BucketId, Error, ErrorKind, Position};
 use slipring_raft::{Base, Entry, EntryId, Notes, Totals, Vote, Voters};
 use slipring_replica::stored;
 use slipring_storage::{Engine, RecordKey, Write};
+use smallvec::SmallVec;
 
 use crate::message::ShardId;
 
 const VERSION: u8 = 1;
 const INDEX_BITS: u32 = 55;
 const SPLITS_BITS: u32 = 3;
-/// A batch that is used again keeps the room for this many records.
-const RECORDS_KEPT: usize = 16;
+/// A batch that is used again keeps a buffer of up to this size.
+const BYTES_KEPT: usize = 1024;
 const STATE: &[u8] = b"state";
 const APPLIED: &[u8] = b"applied";
 const RECOVERY: &[u8] = b"recovery";
@@ -111,7 +112,9 @@ pub(crate) struct Store {
 /// Writes to a log that are stored together.
 pub(crate) struct Batch {
     store: Store,
-    records: Vec<(u64, &'static [u8], Option<Vec<u8>>)>,
+    /// Each record is a part of `bytes`.
+    records: SmallVec<[(u64, &'static [u8], Option<Range<usize>>); 2]>,
+    bytes: Vec<u8>,
 }
 
 impl Store {
@@ -129,7 +132,7 @@ impl Store {
     }
 
     pub(crate) fn batch(self) -> Batch {
-        Batch { store: self, records: Vec::new() }
+        Batch { store: self, records: SmallVec::new(), bytes: Vec::new() }
     }
 
     /// # Errors
@@ -241,18 +244,24 @@ impl Batch {
         self.records.extend(indices.map(|index| (index, &[][..], None)));
     }
 
-    pub(crate) fn writes(&self) -> Vec<Write<'_>> {
+    pub(crate) fn writes(&self) -> SmallVec<[Write<'_>; 4]> {
         self.iter().collect()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Write<'_>> {
         let all = self.records.iter();
-        all.map(|(index, key, record)| Write { at: self.store.at(*index, key), record: record.as_deref() })
+        all.map(|(index, key, record)| Write {
+            at: self.store.at(*index, key),
+            record: record.clone().and_then(|range| self.bytes.get(range)),
+        })
     }
 
     pub(crate) fn clear(&mut self) {
+        if self.records.spilled() || self.bytes.capacity() > BYTES_KEPT {
+            *self = self.store.batch();
+        }
         self.records.clear();
-        self.records.shrink_to(RECORDS_KEPT);
+        self.bytes.clear();
     }
 
     pub(crate) fn apply(&self, engine: &dyn Engine) -> Result<(), Error> {
@@ -264,9 +273,10 @@ impl Batch {
     }
 
     fn put(&mut self, index: u64, key: &'static [u8], value: &impl Serialize, bytes: usize) {
-        let mut record = Vec::with_capacity(bytes);
-        record.push(VERSION);
-        postcard::to_io(value, &mut record).expect("a log has plain data");
-        self.records.push((index, key, Some(record)));
+        let start = self.bytes.len();
+        self.bytes.reserve(bytes);
+        self.bytes.push(VERSION);
+        postcard::to_io(value, &mut self.bytes).expect("a log has plain data");
+        self.records.push((index, key, Some(start..self.bytes.len())));
     }
 }

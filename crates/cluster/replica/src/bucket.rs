@@ -46,7 +46,8 @@ pub use records::shards::KeyTotals;
 use records::store::Locked;
 pub use shard::ShardState;
 pub use shard::proposal::{
-    Allowance, Divided, EvictableKey, KeySample, MigrationStep, ObjectMove, Proposal, Proposed, TtlChange,
+    Allowance, AwaitedKeys, Divided, EvictableKey, KeySample, MigrationStep, ObjectMove, Proposal, Proposed,
+    TtlChange, Workspace,
 };
 pub use shard::splices::{Fetching, SplicedRecords};
 pub use shard::torn::UnfinishedFetch;

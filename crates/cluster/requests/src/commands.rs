@@ -54,7 +54,15 @@ pub trait Commands: Send + Sync + Sized + 'static {
     fn run_together(&self, keys: &Keyspace<'_>, replies: &mut Self::Replies) -> Result<(), Error>;
 
     /// Runs the first commands in a shard, each with an outcome of its own. It adds no reply if the very first one must wait.
-    fn run_each(&self, limits: BatchLimits<'_>, shard: &mut dyn Transactor, replies: &mut Self::Replies);
+    ///
+    /// # Errors
+    /// It is a single command, which is rejected.
+    fn run_each(
+        &self,
+        limits: BatchLimits<'_>,
+        shard: &mut dyn Transactor,
+        replies: &mut Self::Replies,
+    ) -> Result<(), Error>;
 
     /// Appends their encoding for another node.
     fn encode(&self, bytes: &mut Vec<u8>);

@@ -15,7 +15,7 @@ use crate::call::CallOptions;
 use crate::operation::{Channel, Operation, Recipient, Steps};
 use crate::protocol::Protocol;
 use crate::requests::Requests;
-use crate::requests::strong::Conditions;
+use crate::requests::item::transaction::Conditions;
 use crate::target::Target;
 use quorum::QuorumCommitter;
 use raft::RaftCommitter;

@@ -84,8 +84,8 @@ fn run_once(
     let mut bytes = 0;
     for step in steps {
         bytes += contain(step.service(), || step.run_on_demand(keys))??;
-        if bytes > limits::RESPONSE_BYTES_MAX {
-            return refused("the replies of the transaction have more than 72 MiB");
+        if bytes > limits::TRANSACTION_BYTES_MAX {
+            return refused("the replies of the transaction have more than 80 MiB");
         }
         keys.end_request()?;
         step.hold_response(memory)?;

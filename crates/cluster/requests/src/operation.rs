@@ -15,7 +15,7 @@ use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{Error, ErrorKind};
 use slipring_peering::Peering;
-use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Reach, Transactor};
+use slipring_service::keyspace::{Indexer, KeyUse, Keyspace, Reach};
 use slipring_service::{
     Access, Cells, Context, Footprint, Found, Queried, Query, Rules, Scope, Search, Service,
 };
@@ -135,24 +135,6 @@ pub(crate) trait Operation: Any + Send + Sync {
     /// As [`Operation::run`], for such a request. Returns the bytes of the response.
     fn run_on_demand(&mut self, _keys: &Keyspace<'_>) -> Result<usize, Error> {
         Ok(0)
-    }
-
-    /// The number of its [commands](crate::Commands).
-    fn batch_length(&self) -> usize {
-        1
-    }
-
-    /// Runs its first commands, each with an outcome of its own. Returns whether it has a response.
-    fn run_batch(&mut self, _limits: BatchLimits<'_>, _shard: &mut dyn Transactor) -> bool {
-        false
-    }
-
-    /// Keeps the memory that was held for that response.
-    fn keep_held(&mut self, _held: Option<Held>) {}
-
-    /// Whether the stored response leaves some commands of its batch unanswered.
-    fn is_unfinished(&self) -> bool {
-        false
     }
 
     /// Makes its response count from the first byte, because it is one of very many.

@@ -3,8 +3,8 @@
 //! A read runs on this node if it is a replica. A change runs on the first healthy replica of its key. While nodes
 //! disagree on that replica, the candidates take turns (`claims`). So, without failures, each change sees the previous ones.
 
+pub(crate) mod item;
 pub(crate) mod pipeline;
-pub(crate) mod strong;
 pub(crate) mod transactor;
 
 use std::sync::{Arc, OnceLock, Weak};

@@ -20,7 +20,7 @@ use crate::operation::{Client, Typed};
 use crate::permission::check_caller;
 use crate::protocol::Protocol;
 use crate::requests::Requests;
-use crate::requests::strong::TtlStart;
+use crate::requests::item::transaction::TtlStart;
 use crate::target::Target;
 
 /// Requests that will run together. Nothing happens before [`Transaction::run`].

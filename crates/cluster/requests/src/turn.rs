@@ -29,7 +29,7 @@ use crate::transaction::Transaction;
 pub struct Turn<T> {
     batch: RequestBatch,
     mailbox: Mailbox<T>,
-    spare: lending::SpareRequests,
+    spare: lending::SpareItems,
 }
 
 /// The part of a turn that does not depend on the type of its answers.
@@ -45,7 +45,7 @@ impl<T: Send + 'static> Turn<T> {
         Self {
             batch: RequestBatch::new(requests),
             mailbox: Mailbox::default(),
-            spare: lending::SpareRequests::default(),
+            spare: lending::SpareItems::default(),
         }
     }
 
@@ -118,6 +118,13 @@ impl<T: Send + 'static> Turn<T> {
     #[inline]
     pub fn run(&mut self) {
         self.batch.committers.start(&self.batch.requests);
+    }
+
+    /// Whether [`Turn::run_shared`] would do more than [`Turn::run`]. The queue of a shard already joins the requests of all connections.
+    #[must_use]
+    #[inline]
+    pub fn may_share(&self) -> bool {
+        self.batch.committers.quorum.has_batches()
     }
 
     /// Starts all requests that wait, together with those of other connections that are ready now.

@@ -1,10 +1,13 @@
 //! Serves one connection, from its first byte to its last reply, on any byte stream.
 
+use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
 
+use futures::FutureExt;
 use slipring_formats::resp::{Command, ProtocolError};
 use slipring_model::limits;
 use slipring_node::Internals;
@@ -68,8 +71,18 @@ async fn exchange(
     let mut input = Input::new(Internals::of(&session.node).client_memory().bytes_max(), stopping.clone());
     let mut room = READ_BYTES.0;
     let mut stranger_since = None;
-    // One future serves the whole connection. A new one for each read would take two locks.
-    let mut stopped = pin!(stopping.wait_for(|is_stopping| *is_stopping));
+    // One future serves the whole connection. Once it has the task's waker, it needs a poll only after a change.
+    let changes = stopping.clone();
+    let mut is_stopping = pin!(stopping.wait_for(|is_stopping| *is_stopping));
+    let mut has_waker = false;
+    let mut stopped = poll_fn(|context| {
+        if std::mem::replace(&mut has_waker, true)
+            && changes.has_changed().is_ok_and(|has_changed| !has_changed)
+        {
+            return Poll::Pending;
+        }
+        tokio::task::coop::unconstrained(is_stopping.as_mut().map(drop)).poll_unpin(context)
+    });
     let last_call = session.server.sentinel.drain.last_call();
     while !session.is_closing && !input.has_ended {
         let missing = reader.parser.missing(&input.buffer);
@@ -455,11 +468,17 @@ async fn finish_replies(
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
-    if session.has_pending_replies() {
-        session.start_requests().await;
+    if session.has_pending_replies() && !session.start_requests() {
+        session.start_shared().await;
     }
     while session.has_pending_replies() {
-        session.settle_some().await;
+        if let Some(batch) = session.awaited_batch() {
+            session.await_return(batch).await;
+        }
+        session.settle_plain();
+        if session.has_pending_replies() && session.awaited_batch().is_none() {
+            session.settle_some().await;
+        }
         review_pause(session, input, stream).await?;
         let is_large = session.writer.out.len() >= limits::REPLY_BYTES_MAX;
         if session.has_uncounted() && (is_large || !session.has_pending_replies()) {

@@ -101,15 +101,20 @@ impl Commands for Batch {
         batch_run::in_one_transaction(self, keys, replies)
     }
 
-    fn run_each(&self, limits: BatchLimits<'_>, shard: &mut dyn Transactor, replies: &mut Replies) {
-        batch_run::in_shard(self, limits, shard, replies);
+    fn run_each(
+        &self,
+        limits: BatchLimits<'_>,
+        shard: &mut dyn Transactor,
+        replies: &mut Replies,
+    ) -> Result<(), Error> {
+        batch_run::in_shard(self, limits, shard, replies)
     }
 
     fn ignores_values(&self) -> bool {
         // The effects compare values, and a write has no true lengths for its reads.
         self.requests().all(|request| {
             matches!(request.task, Task::Command { reports_effects: false, .. })
-                && spec_of(request).facts.ignores_values
+                && spec_of(request).ignores_values(request.words)
                 && request.call.is_read == self.is_read()
         })
     }
@@ -219,6 +224,9 @@ fn run(
                 )
             })?;
             let client = Client { is_resp3: call.is_resp3, waiter, is_retry, is_limited, is_visible: None };
+            if let Some(waiter) = waiter.filter(|_| is_retry) {
+                keys.note_retry(waiter);
+            }
             if let Some(waiter) = waiter.filter(|_| redelivers) {
                 let pop = redelivery::Pop { table: table(), keys, words, waiter, exempt_lists };
                 pop.requeue_overdue()?;

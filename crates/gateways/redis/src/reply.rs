@@ -1,5 +1,6 @@
 //! Replies of services, and errors in the words of the Redis protocol.
 
+use slipring_formats::resp::Sink;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::RedisOutcome;
 use slipring_service::{Lookup, RedisReply};
@@ -42,10 +43,6 @@ pub(crate) fn write_combined(outcomes: &[RedisOutcome], combination: Combination
 
 fn write_reply(reply: &RedisReply, writer: &mut Writer) {
     match reply {
-        RedisReply::Null => writer.null(),
-        RedisReply::Ok => writer.ok(),
-        RedisReply::Word(word) => writer.simple(word),
-        RedisReply::Integer(number) => writer.integer(*number),
         RedisReply::Text(bytes) => run_for(bytes.len(), || writer.bulk(bytes)),
         RedisReply::List(items) => {
             writer.array(items.len());
@@ -59,6 +56,21 @@ fn write_reply(reply: &RedisReply, writer: &mut Writer) {
             }
         }
         RedisReply::Error(text) => writer.error(text.as_ref()),
+        simple => write_simple(simple, &mut writer.sink()),
+    }
+}
+
+/// Writes a reply that contains no others.
+#[inline]
+pub(crate) fn write_simple(reply: &RedisReply, sink: &mut Sink<'_>) {
+    match reply {
+        RedisReply::Null => sink.null(),
+        RedisReply::Ok => sink.ok(),
+        RedisReply::Word(word) => sink.simple(word),
+        RedisReply::Integer(number) => sink.integer(*number),
+        RedisReply::Text(bytes) => sink.bulk(bytes),
+        RedisReply::Error(text) => sink.error(text.as_bytes()),
+        RedisReply::List(_) | RedisReply::Map(_) => unreachable!("the caller writes the items"),
     }
 }
 

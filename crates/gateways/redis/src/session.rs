@@ -207,7 +207,8 @@ impl Session {
 
     /// Prefetches the key of a single command together with those of other connections.
     pub(crate) async fn prefetch_shared(&mut self, command: &Parsed) {
-        if let Some(position) = command.position.filter(|_| command.spec.service.is_some())
+        if let Some(position) =
+            command.position.filter(|_| command.spec.service.is_some() && !self.rules.is_atomic)
             && self.pipeline.requests.prefetch_shared(self.bucket, position, command.spec.has(WRITE)).await
         {
             // The time of other connections is not that of the command.

@@ -106,13 +106,10 @@ pub(crate) struct Facts {
     upper_name: Option<String>,
     is_of_strings: bool,
     is_of_any_kind: bool,
-    /// Whether it uses a part of a string. In a strong bucket, the executor runs it: a change needs only the pages of
-    /// that part, and no reply waits with the whole value.
-    pub(crate) uses_string_part: bool,
     /// Whether it only counts those of its keys that exist.
     pub(crate) counts_keys: bool,
-    /// Whether it looks at no byte of a string, and stores none again.
-    pub(crate) ignores_values: bool,
+    /// See [`Spec::ignores_values`]. This holds for all its forms.
+    ignores_values: bool,
     /// Its function on a keyspace.
     pub(crate) handler: Option<Handler>,
     consumes: bool,
@@ -155,21 +152,11 @@ impl Spec {
                         | "pttl"
                         | "expiretime"
                         | "pexpiretime"
-                ),
-            uses_string_part: is_of_strings
-                && matches!(
-                    self.name.as_str(),
-                    "append"
-                        | "bitfield"
-                        | "bitfield_ro"
-                        | "getbit"
-                        | "setbit"
-                        | "setrange"
-                        | "bitcount"
-                        | "bitpos"
-                        | "getrange"
-                        | "strlen"
-                        | "substr"
+                        | "mset"
+                        | "msetnx"
+                        | "setnx"
+                        | "setex"
+                        | "psetex"
                 ),
             is_of_any_kind: is_of_strings && (is_generic || self.name == "memory|usage"),
             handler: match self.name.as_str() {
@@ -253,6 +240,14 @@ impl Spec {
                 .is_ok_and(|set| set.condition != Condition::Always)
         };
         self.has(ALL_OR_NONE) || self.facts.is_msetex && has_condition()
+    }
+
+    /// Whether this form of the command looks at no byte of a stored string, and stores none again.
+    pub(crate) fn ignores_values(&self, command: &[Bytes]) -> bool {
+        // `GET` returns the old value, and the options that begin with `IF` compare it.
+        let looks = |option: &Bytes| matches!(option.first(), Some(b'g' | b'G' | b'i' | b'I'));
+        self.facts.ignores_values
+            || self.is_of_strings() && self.name == "set" && !command.iter().skip(3).any(looks)
     }
 
     /// Whether only the executor can run this form of a command of the key-value service.

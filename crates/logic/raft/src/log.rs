@@ -128,30 +128,35 @@ impl Log {
 
     /// The entry before the first one that can be read.
     #[must_use]
+    #[inline]
     pub fn base(&self) -> EntryId {
         self.first_head().id
     }
 
     /// The last entry.
     #[must_use]
+    #[inline]
     pub fn last(&self) -> EntryId {
         self.last_head().id
     }
 
     /// The id and the totals of the entry at an index, if the log has it.
     #[must_use]
+    #[inline]
     pub fn at(&self, index: u64) -> Option<(EntryId, Totals)> {
         self.head(index).map(|head| (head.id, head.totals))
     }
 
     /// The totals after the last entry.
     #[must_use]
+    #[inline]
     pub fn totals(&self) -> Totals {
         self.last_head().totals
     }
 
     /// The latest voters.
     #[must_use]
+    #[inline]
     pub fn voters(&self) -> &Voters {
         self.voters_at(u64::MAX)
     }
@@ -172,6 +177,7 @@ impl Log {
 
     /// The bytes of the entries after one index, up to another.
     #[must_use]
+    #[inline]
     pub fn bytes_between(&self, after: u64, to: u64) -> u64 {
         let end = |index: u64| {
             self.head(index.clamp(self.base().index, self.last().index)).map_or(0, |head| head.end)
@@ -218,14 +224,17 @@ impl Log {
         self.voters.drain(..outdated);
     }
 
+    #[inline]
     fn head(&self, index: u64) -> Option<&Head> {
         self.heads.get(usize::try_from(index.checked_sub(self.base().index)?).ok()?)
     }
 
+    #[inline]
     fn first_head(&self) -> &Head {
         self.heads.front().expect("a log has a base")
     }
 
+    #[inline]
     fn last_head(&self) -> &Head {
         self.heads.back().expect("a log has a base")
     }

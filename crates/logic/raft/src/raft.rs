@@ -343,6 +343,7 @@ impl Raft {
 
     /// The last applied entry, and the totals after it.
     #[must_use]
+    #[inline]
     pub fn applied(&self) -> (EntryId, Totals) {
         self.log.at(self.applied).expect("the base is applied")
     }
@@ -365,6 +366,7 @@ impl Raft {
 
     /// Whether no other replica votes.
     #[must_use]
+    #[inline]
     pub fn is_only_voter(&self) -> bool {
         self.log.voters().members == [self.me]
     }

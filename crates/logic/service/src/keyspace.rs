@@ -35,7 +35,7 @@ use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, rec
 pub use crate::cell::ShardRecord;
 pub use crate::cell::{Extreme, Intent, Write, score_of, sortable_score};
 pub use crate::varint::{put_sized, take_sized};
-pub use batch::{BatchLimits, Reach, Setback, Transactor, Work};
+pub use batch::{BatchLimits, Reach, Setback, StringWork, Transactor, Work};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};
 pub use home::{Home, flush_mark, is_flush_mark, reunite_objects};
@@ -158,6 +158,8 @@ struct Entry {
     string: Option<Box<strings::StringState>>,
     /// Whether a command has deleted the key itself, and not only its last member.
     is_deleted: bool,
+    /// See [`Keyspace::note_emptied`].
+    is_emptied: bool,
     intent: Intent,
     members: members::ChangeLog,
     named: NamedMembers,
@@ -366,6 +368,16 @@ impl<'s> Keyspace<'s> {
     pub fn wait(&self, waiter: Waiter, keys: &[Bytes], is_exclusive: bool) {
         let names = keys.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))).collect();
         self.state.borrow_mut().outcome.waits.push(Wait { waiter, names, is_exclusive });
+    }
+
+    /// Notes that the command is a further attempt of a waiter, so that other commands need not leave its keys to it any more.
+    pub fn note_retry(&self, waiter: Waiter) {
+        self.state.borrow_mut().outcome.retried = Some(waiter);
+    }
+
+    /// Notes that a stream has lost its last entry. For a waiter, that is as if the key were deleted.
+    pub fn note_emptied(&self, key: &Bytes) -> Result<(), Error> {
+        self.with_entry(key, |entry| entry.is_emptied = true)
     }
 
     /// A random number, by SplitMix64.

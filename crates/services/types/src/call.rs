@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use slipring_formats::double;
 use slipring_model::{Error, ErrorKind};
-use slipring_service::integer;
 use slipring_service::keyspace::{Keyspace, Waiter};
+use slipring_service::{Lookup, integer};
 
 use crate::fault::{Done, Fault, NOT_FLOAT, NOT_INTEGER, ensure};
 use crate::reply::Reply;
@@ -89,6 +89,15 @@ impl PartialEq<&str> for Keyword {
 }
 
 impl Effects {
+    #[inline]
+    pub(crate) fn count(&mut self, lookup: Option<Lookup>) {
+        match lookup {
+            Some(Lookup::Found { expires_at }) => self.count_hit(expires_at),
+            Some(Lookup::Missing) => self.misses += 1,
+            None => {}
+        }
+    }
+
     pub(crate) fn count_hit(&mut self, expires_at: Option<u64>) {
         self.hits += 1;
         self.expires_at = self.expires_at.into_iter().chain(expires_at).min();

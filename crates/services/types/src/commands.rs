@@ -35,6 +35,7 @@ use bytes::Bytes;
 use slipring_model::{Error, EventClass};
 use slipring_service::keyspace::{KeyUse, Keyspace};
 use slipring_service::redis_flags::READONLY;
+use slipring_service::{Cells, Context, RedisReply};
 
 use crate::call::{Call, Client, Effects};
 use crate::command::{Command, Group};
@@ -128,6 +129,29 @@ impl Handler {
             Err(Fault::Failed(error)) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Whether this form of the command needs no keyspace if its key is a string or absent.
+    #[must_use]
+    #[inline]
+    pub fn needs_only_string(&self, words: &[Bytes]) -> bool {
+        matches!(&self.0, Body::Kv(command) if command.needs_only_string(words))
+    }
+
+    /// Runs such a command on the cell of its key in a strong bucket.
+    ///
+    /// # Panics
+    /// It is no command for strings.
+    #[inline]
+    pub fn run_on_string(
+        &self,
+        context: &Context,
+        cells: &mut Cells<'_>,
+        words: &[Bytes],
+        effects: &mut Effects,
+    ) -> RedisReply {
+        let Body::Kv(command) = &self.0 else { unreachable!("only a command for strings runs on a cell") };
+        command.run_on_string(context, cells, words, effects)
     }
 
     /// Appends the keys of the command, and the members that it needs of each in a quorum bucket.

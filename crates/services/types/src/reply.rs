@@ -11,6 +11,7 @@ use slipring_service::keyspace::Keyspace;
 pub(crate) struct Reply<'r> {
     sink: Sink<'r>,
     start: usize,
+    bytes_max: usize,
     /// Counts the memory of the reply.
     keys: &'r Keyspace<'r>,
 }
@@ -32,7 +33,12 @@ impl DerefMut for Reply<'_> {
 impl<'r> Reply<'r> {
     /// A reply at the end of `out`.
     pub(crate) fn new(out: &'r mut Vec<u8>, is_resp3: bool, keys: &'r Keyspace<'r>) -> Self {
-        Self { start: out.len(), sink: Sink { out, is_resp3 }, keys }
+        Self { start: out.len(), bytes_max: limits::RESPONSE_BYTES_MAX, sink: Sink { out, is_resp3 }, keys }
+    }
+
+    /// Gives it the limit of a whole transaction, as the reply to several requests.
+    pub(crate) fn widen(&mut self) {
+        self.bytes_max = limits::TRANSACTION_BYTES_MAX;
     }
 
     /// Replaces the reply by an error.
@@ -46,10 +52,8 @@ impl<'r> Reply<'r> {
     /// # Errors
     /// The reply is too large, or the node has no memory for it.
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        if self.mark() - self.start + bytes.len() > limits::RESPONSE_BYTES_MAX {
-            let message = "the reply has more than 72 MiB; nothing was done: read the key in parts, by a range or a cursor. MOVE and COPY \
-                           to another database have the same limit";
-            return Err(Error::new(ErrorKind::Invalid, message));
+        if self.mark() - self.start + bytes.len() > self.bytes_max {
+            return Err(too_large(self.bytes_max));
         }
         let out = &mut *self.sink.out;
         let needed = out.len() + Sink::bulk_bytes(bytes.len());
@@ -141,4 +145,16 @@ impl<'r> Reply<'r> {
         }
         Ok(())
     }
+}
+
+#[cold]
+fn too_large(bytes_max: usize) -> Error {
+    let remedy = match bytes_max {
+        limits::RESPONSE_BYTES_MAX => {
+            "read the key in parts, by a range or a cursor. MOVE and COPY to another database have the same limit"
+        }
+        _ => "read fewer keys at once",
+    };
+    let message = format!("the reply has more than {} MiB; nothing was done: {remedy}", bytes_max >> 20);
+    Error::new(ErrorKind::Invalid, message)
 }

@@ -73,6 +73,9 @@ impl<'k> Stream<'k> {
         if self.uncounted != 0 {
             put_varint(&mut header, self.uncounted);
         }
+        if self.len() == 0 && matches!(event, "xdel" | "xtrim") {
+            self.pages.keys.note_emptied(&self.pages.key)?;
+        }
         self.pages.save(Some(header), event)
     }
 

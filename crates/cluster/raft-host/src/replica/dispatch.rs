@@ -23,10 +23,13 @@ impl Replica {
     /// Returns whether more jobs can run at once.
     pub(super) fn run_jobs(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
         let (leader, mut log) = self.leader_and_log();
-        if !leader.time.steer(ctx, log.raft) {
+        let must_split = ctx.known.shards > Some(ctx.shard.id.of);
+        let has_work =
+            must_split || leader.is_upkeep_due() || ctx.shard.queues.lock().has_jobs() != (false, false);
+        if !has_work || !leader.time.steer(ctx, log.raft) {
             return false;
         }
-        if ctx.known.shards > Some(ctx.shard.id.of) {
+        if must_split {
             leader.propose_split(ctx, &mut log);
             // Planted bug: the leader of a shard takes writes after it has proposed its split.
             if !planted("WriteToParent") {
@@ -35,8 +38,7 @@ impl Replica {
         }
         let is_upkeep_due = leader.is_upkeep_due();
         let mut queues = ctx.shard.queues.lock();
-        let has_work = is_upkeep_due || queues.has_jobs() != (false, false);
-        if !has_work || queues.leader != Some(LeaderId { node: ctx.local.me, term: leader.term }) {
+        if queues.leader != Some(LeaderId { node: ctx.local.me, term: leader.term }) {
             return false;
         }
         let is_free = |of_reads| queues.next_round(of_reads).is_some_and(|next| next <= ctx.tick.now);
@@ -50,7 +52,7 @@ impl Replica {
         if has_run {
             let earlier = self.earlier(ctx, &reads);
             let (leader, mut log) = self.leader_and_log();
-            let (proof, sorted) = leader.read(ctx, &mut log, reads, &earlier, answers);
+            let (proof, sorted) = leader.read(ctx, &mut log, reads, earlier.as_ref(), answers);
             self.file(ctx, proof, sorted);
         }
         if may_write {
@@ -61,7 +63,8 @@ impl Replica {
                 has_run = true;
                 let earlier = self.earlier(ctx, &writes);
                 let (leader, mut log) = self.leader_and_log();
-                let (proof, sorted) = leader.propose(ctx, &mut log, writes, &earlier, is_upkeep_due, answers);
+                let (proof, sorted) =
+                    leader.propose(ctx, &mut log, writes, earlier.as_ref(), is_upkeep_due, answers);
                 self.file(ctx, proof, sorted);
             }
         }
@@ -74,16 +77,20 @@ impl Replica {
     }
 
     /// Returns the jobs of a proposal to the queues.
-    fn file(&mut self, ctx: &ReplicaContext<'_>, proof: Option<Proof>, sorted: SortedJobs) {
+    fn file(&mut self, ctx: &ReplicaContext<'_>, proof: Option<Proof>, mut sorted: SortedJobs) {
         self.long_run = self.long_run.or(sorted.long_run);
         self.needs_own_task |= sorted.needs_own_task;
         let mut queues = ctx.shard.queues.lock();
         if !sorted.done.is_empty() {
             queues.ran.push((proof.expect("a job that has run waits for a proof"), sorted.done));
         }
-        queues.parked.extend(sorted.parked);
-        queues.put_back(sorted.waiting.into_iter());
-        for job in sorted.later.into_iter().rev() {
+        queues.parked.append(&mut sorted.parked);
+        if sorted.waiting.is_empty() {
+            queues.recycle(sorted.waiting);
+        } else {
+            queues.put_back(sorted.waiting.into_iter());
+        }
+        while let Some(job) = sorted.later.pop() {
             queues.writes.push_front(job);
         }
     }
@@ -118,7 +125,11 @@ fn take(ctx: &ReplicaContext<'_>, queue: &mut VecDeque<Job>) -> VecDeque<Job> {
     if queue.is_empty() || !is_current(ctx) {
         return VecDeque::new();
     }
-    queue.drain(..queue.len().min(REQUESTS_MAX)).collect()
+    if queue.len() <= REQUESTS_MAX {
+        // The queue gets this buffer back, unless jobs arrive meanwhile.
+        return std::mem::take(queue);
+    }
+    queue.drain(..REQUESTS_MAX).collect()
 }
 
 /// While a reader of the log throttles the shard, only the jobs that hold or await locks may run.

@@ -195,6 +195,13 @@ impl Chores {
         has_garbage
     }
 
+    /// Notes the keys that reads have used.
+    pub(super) fn note_reads(&mut self, keys: &[slipring_model::Position], now_ms: u64) {
+        if let Some(limiter) = &mut self.limiter {
+            limiter.evictor.note_uses(keys, now_ms);
+        }
+    }
+
     /// Whether the leader needs a tick to report its size.
     pub(super) fn has_size_to_report(&self, ctx: &ReplicaContext<'_>) -> bool {
         match &self.limiter {

@@ -12,9 +12,8 @@ use bytes::Bytes;
 use slipring_model::{Moment, Position, Room, planted};
 use slipring_raft::{EntryId, Raft};
 use slipring_replica::locks::Locks;
-use slipring_replica::{Proposal, Refusal, ShardState, SplicedRecords, Uncommitted};
+use slipring_replica::{Proposal, Refusal, ShardState, SplicedRecords, Uncommitted, Workspace};
 use slipring_ring::SplitStage;
-use slipring_service::keyspace::PageCache;
 use slipring_service::{Context, KeyEvent};
 use slipring_storage::Write;
 
@@ -33,8 +32,10 @@ const AGE_MAX: Duration = Duration::from_millis(250);
 pub(super) struct InFlight {
     entries: VecDeque<OwnEntry>,
     pub(super) changes: Uncommitted,
-    /// The pages after the last entry.
-    pub(super) pages: PageCache,
+    /// It has the pages after the last entry.
+    pub(super) workspace: Workspace,
+    /// For reads while those pages are ahead of the applied state.
+    behind: Workspace,
     /// The locks after the last entry.
     pub(super) locks: Locks,
     /// Whether the shard has, or has had, transactions across shards. The only one has them to prepare its split.
@@ -78,24 +79,36 @@ impl InFlight {
         self.entries.iter().any(|entry| entry.sequel.has_upkeep)
     }
 
-    /// A proposal for reads, on the applied state.
+    /// A view for reads of the applied state, which has this revision. [`Self::end_reads`] must follow.
     #[inline]
     pub(super) fn begin_reads<'b>(
         &'b mut self,
         ctx: &ReplicaContext<'b>,
-        log: &OwnLog<'_>,
+        revision: u64,
         context: Context,
     ) -> Proposal<'b> {
-        let mut proposal = Proposal::new(ctx.bucket, log.raft.applied().1.revision, context);
-        self.confine(ctx, &mut proposal);
-        // The cache is ahead of the applied state while entries are in flight.
-        if self.entries.is_empty() {
-            proposal.use_pages(&mut self.pages, log.page_cache_bytes);
-        }
+        let workspace = if self.entries.is_empty() { &mut self.workspace } else { &mut self.behind };
+        let mut proposal = Proposal::new(ctx.bucket, revision, context, workspace);
+        self.has_locks |= confine(ctx, &mut proposal);
         if self.has_locks {
             proposal.use_locks(&mut self.locks);
         }
         proposal
+    }
+
+    #[inline]
+    pub(super) fn end_reads(&mut self, page_bytes_max: usize) {
+        if self.entries.is_empty() {
+            self.workspace.limit_pages(page_bytes_max);
+        } else {
+            self.behind.forget_pages();
+        }
+    }
+
+    /// Frees the buffers that a busy shard uses again.
+    pub(super) fn shrink(&mut self) {
+        self.workspace.shrink();
+        self.behind.shrink();
     }
 
     /// A proposal for changes, on top of the entries in flight.
@@ -112,9 +125,8 @@ impl InFlight {
             self.is_empty() == (own.raft.applied().0 == log.last()) || planted("RunBeforeApplied"),
             "a proposal begins on the state after the last entry"
         );
-        let mut proposal = Proposal::new(ctx.bucket, log.totals().revision, context);
-        self.confine(ctx, &mut proposal);
-        proposal.use_pages(&mut self.pages, own.page_cache_bytes);
+        let mut proposal = Proposal::new(ctx.bucket, log.totals().revision, context, &mut self.workspace);
+        self.has_locks |= confine(ctx, &mut proposal);
         if self.has_locks {
             lock_waits::reserve(ctx, &mut self.locks);
             proposal.use_locks(&mut self.locks);
@@ -131,15 +143,6 @@ impl InFlight {
             proposal.record_edits();
         }
         proposal
-    }
-
-    #[inline]
-    fn confine(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>) {
-        proposal.confine_to(ctx.range());
-        if matches!(ctx.view.layout.split_stage(ctx.bucket.id), Some(SplitStage::Preparing { .. })) {
-            proposal.prepare_for_shards(2 * ctx.shard.id.of);
-        }
-        self.has_locks |= ctx.shard.id.of > 1 || proposal.has_neighbours();
     }
 
     pub(super) fn push(
@@ -196,4 +199,14 @@ impl InFlight {
         // Where a commit is quicker than the spacing, the writes that arrive during it share the next entry.
         (!must_wait).then(|| if self.was_full { now } else { last.began.after(ROUND_SPACING) })
     }
+}
+
+/// Returns whether the shard may have transactions across shards.
+#[inline]
+fn confine(ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>) -> bool {
+    proposal.confine_to(ctx.range());
+    if matches!(ctx.view.layout.split_stage(ctx.bucket.id), Some(SplitStage::Preparing { .. })) {
+        proposal.prepare_for_shards(2 * ctx.shard.id.of);
+    }
+    ctx.shard.id.of > 1 || proposal.has_neighbours()
 }

@@ -6,6 +6,7 @@ use slipring_raft::Raft;
 
 use super::receipts::Earlier;
 use super::watched_keys::RecentDeletions;
+use crate::waiters::Waiters;
 
 /// What the jobs of a proposal may read of their leader.
 pub(super) struct JobRunner<'r> {
@@ -13,5 +14,7 @@ pub(super) struct JobRunner<'r> {
     pub(super) deletions: &'r RecentDeletions,
     /// The position that the removal of flushed keys has reached.
     pub(super) flush_position: Option<Position>,
-    pub(super) earlier: &'r Earlier,
+    pub(super) earlier: Option<&'r Earlier>,
+    /// Present for writes, if any client is blocked.
+    pub(super) waiters: Option<&'r Waiters>,
 }

@@ -47,7 +47,7 @@ pub(super) struct Leader {
     compared: Position,
     /// Whether the last sum has reached the end of the shard, and no entry has followed it.
     pub(super) has_compared_all: bool,
-    waiters: Waiters,
+    pub(super) waiters: Waiters,
     /// The ticks since the last sum.
     ticks: u32,
 }
@@ -136,8 +136,10 @@ impl Replica {
 
     pub(super) fn tick_leader(&mut self, ctx: &ReplicaContext<'_>) {
         let Some(leader) = &mut self.leader else { return };
+        leader.time.steer(ctx, &self.raft);
         leader.chores.upkeep.tick();
         leader.waiters.tick();
+        leader.in_flight.shrink();
         leader.chores.recount.iter_mut().for_each(Recount::tick);
         leader.ledger.tick(ctx, &mut leader.in_flight.locks);
         leader.ticks += 1;
@@ -165,9 +167,12 @@ impl Replica {
 }
 
 impl Leader {
-    /// Follows the applied entries and the released locks.
+    /// Follows the applied entries, the released locks, and the keys whose waiters have had their turn.
     #[inline]
     pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>, raft: &Raft) {
+        if self.waiters.take_freed_key() {
+            ctx.shard.queues.lock().unpark();
+        }
         if !self.in_flight.has_locks && ctx.shard.id.of == 1 {
             return;
         }
@@ -233,6 +238,7 @@ impl Leader {
     /// Notes the waiters of a proposal, and wakes those of its changed keys. Their next requests run after its entry, so they need not
     /// wait for the commit.
     pub(super) fn wake_for(&mut self, ctx: &ReplicaContext<'_>, proposed: &mut Proposed) {
+        proposed.retried.drain(..).for_each(|waiter| self.waiters.end_turn(&waiter));
         proposed.waits.drain(..).for_each(|wait| self.waiters.add(wait));
         if self.waiters.is_empty() {
             return;
@@ -252,8 +258,20 @@ impl Leader {
                 &Body::Wake { number: waiter.number, name: name.clone() },
             ),
         };
+        if !has_value {
+            self.waiters.end_turns_at(name);
+        }
         // If a waiter is gone, the next one takes its place.
-        while self.waiters.take_woken(name, has_value).iter().filter(|waiter| !reaches(waiter)).count() > 0 {}
+        let mut has_missed_one = true;
+        while std::mem::take(&mut has_missed_one) {
+            for waiter in self.waiters.take_woken(name, has_value) {
+                if !reaches(&waiter) {
+                    has_missed_one = true;
+                } else if has_value {
+                    self.waiters.begin_turn(waiter, name);
+                }
+            }
+        }
     }
 
     /// Lets all waiters ask again.

@@ -39,7 +39,7 @@ impl Replica {
         let before_tail = self.tail.front().map_or(applied, |entry| entry.id.index.saturating_sub(1));
         let index_bytes = (log.last().index - log.base().index) * INDEX_ENTRY_BYTES;
         let in_flight = self.leader.as_ref().map(|leader| &leader.in_flight);
-        let page_bytes = in_flight.map_or(0, |in_flight| in_flight.pages.bytes());
+        let page_bytes = in_flight.map_or(0, |in_flight| in_flight.workspace.page_bytes());
         self.memory
             .history
             .set((index_bytes + log.bytes_between(before_tail, applied)) as usize + page_bytes);

@@ -1,7 +1,6 @@
-//! A leader runs its jobs: all writes in one proposal, which becomes one entry, and all reads with one round.
+//! A leader runs all waiting writes in one proposal, which becomes one entry.
 //!
-//! Writes run on top of the entries in flight, and reads on the applied state. So a read waits for no commit. A proposal of writes has
-//! five stages: begin, chores, jobs, close, and append.
+//! A proposal runs on top of the entries in flight, and has five stages: begin, chores, jobs, close, and append.
 //!
 //! Invariant: a job is answered after its entry is applied. If it has none, it is answered after the entries that it has read are
 //! applied, and after a round that began after its run, or under a lease that was still valid after its run.
@@ -20,6 +19,7 @@ use super::in_flight::Sequel;
 use super::job_runner::JobRunner;
 use super::leader::Leader;
 use super::own_log::OwnLog;
+use super::reads::round_for;
 use super::receipts::Earlier;
 use super::run_job::{CHANGED_BYTES_MAX, JobBatch, SortedJobs};
 use super::time::entry_time_ms;
@@ -52,45 +52,13 @@ struct NewEntry {
 }
 
 impl Leader {
-    /// Runs reads. Returns the proof that those which are done must wait for.
-    pub(super) fn read(
-        &mut self,
-        ctx: &ReplicaContext<'_>,
-        log: &mut OwnLog<'_>,
-        jobs: VecDeque<Job>,
-        earlier: &Earlier,
-        answers: &mut Answers<'_>,
-    ) -> (Option<Proof>, SortedJobs) {
-        let began = ctx.local.now();
-        let context = self.time.context(ctx, began, log.raft.applied().1, true);
-        let mut proposal = self.in_flight.begin_reads(ctx, log, context);
-        self.chores.track_uses(ctx, &mut proposal);
-
-        let flush_position = self.chores.upkeep.flush_position();
-        let runner = JobRunner { raft: log.raft, deletions: &self.deletions, flush_position, earlier };
-        let mut batch = JobBatch::new(jobs, &mut self.ledger, began, context.now_ms);
-        runner.run_all(ctx, &mut proposal, &mut batch, answers);
-        let sorted = batch.sorted;
-
-        let mut proposed = proposal.finish();
-        assert!(proposed.changes.is_empty(), "a read that must change something waits for the writes");
-        self.close(ctx, log, &mut proposed, context.now_ms);
-        let proof = (!sorted.done.is_empty()).then(|| Proof::ReadIndex {
-            round: round_for(ctx, log, &sorted.done),
-            seen: 0,
-            is_of_reads: true,
-            began,
-        });
-        (proof, sorted)
-    }
-
     /// Runs writes, and appends their entry. Returns the proof that those which are done must wait for.
     pub(super) fn propose(
         &mut self,
         ctx: &ReplicaContext<'_>,
         log: &mut OwnLog<'_>,
         jobs: VecDeque<Job>,
-        earlier: &Earlier,
+        earlier: Option<&Earlier>,
         is_upkeep_due: bool,
         answers: &mut Answers<'_>,
     ) -> (Option<Proof>, SortedJobs) {
@@ -122,7 +90,9 @@ impl Leader {
             ctx.shard.host.metrics.write_stalls.inc_by((!batch.sorted.waiting.is_empty()).into());
         } else {
             let flush_position = self.chores.upkeep.flush_position();
-            let runner = JobRunner { raft: log.raft, deletions: &self.deletions, flush_position, earlier };
+            let waiters = Some(&self.waiters).filter(|waiters| !waiters.is_empty());
+            let runner =
+                JobRunner { raft: log.raft, deletions: &self.deletions, flush_position, earlier, waiters };
             runner.run_all(ctx, &mut proposal, &mut batch, answers);
         }
         let mut sorted = batch.sorted;
@@ -159,7 +129,7 @@ impl Leader {
 
     /// Notes a finished proposal, whether or not it becomes an entry.
     fn close(&mut self, ctx: &ReplicaContext<'_>, log: &OwnLog<'_>, proposed: &mut Proposed, now_ms: u64) {
-        self.in_flight.pages.limit(log.page_cache_bytes);
+        self.in_flight.workspace.limit_pages(log.page_cache_bytes);
         self.wake_for(ctx, proposed);
         self.in_flight.needs_drain |= self.chores.note_for_limit(proposed, now_ms);
     }
@@ -226,24 +196,6 @@ impl Leader {
         self.in_flight.push(id, began, changes, spliced, sequel);
         id
     }
-}
-
-/// The round that confirms jobs that have just run, and have changed nothing.
-fn round_for(ctx: &ReplicaContext<'_>, log: &mut OwnLog<'_>, jobs: &[Job]) -> u64 {
-    let metrics = &ctx.shard.host.metrics;
-    // A fence relies on its barrier to show that a majority accepts this leader's layout. A lease may be older than the fence.
-    let is_barrier = |job: &Job| matches!(job.task, Task::Admin { task: AdminTask::Barrier, .. });
-    if log.uses_leases && !jobs.iter().any(is_barrier) {
-        // The process may have been paused during the run, so only a later reading counts.
-        log.raft.set_uptime(ctx.local.peering.time.uptime());
-        log.raft.renew_lease(log.effects);
-        if log.raft.holds_lease() {
-            metrics.lease_reads.inc_by(jobs.iter().map(|job| job.task.attempted() as u64).sum());
-            return log.raft.confirmed();
-        }
-    }
-    metrics.read_rounds.inc();
-    log.raft.begin_round()
 }
 
 /// Gives the jobs that have run the time to replicate a large value. They could otherwise only end as unknown.

@@ -31,8 +31,14 @@ pub(super) fn add(receipts: &mut NewReceipts, id: JobId, response: Option<&[u8]>
 }
 
 impl Replica {
-    /// Reads the entries in which earlier attempts of these jobs may be.
-    pub(super) fn earlier(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> Earlier {
+    /// Reads the entries in which earlier attempts of these jobs may be. Returns `None` if no job has had one.
+    #[inline]
+    pub(super) fn earlier(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> Option<Earlier> {
+        jobs.iter().any(|job| job.doubt.is_some()).then(|| self.search_receipts(ctx, jobs))
+    }
+
+    #[cold]
+    fn search_receipts(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> Earlier {
         let (mut earlier, first) = (Earlier::default(), self.raft.leads_since().unwrap_or(0));
         let doubts = || jobs.iter().filter_map(|job| job.doubt);
         let Some((term, after)) =

@@ -8,8 +8,8 @@ use std::time::Duration;
 use slipring_model::{Error, Moment, Position, planted};
 use slipring_raft::NewReceipts;
 use slipring_replica::locks::{Contender, Mode, Obstacle, Target};
-use slipring_replica::{Proposal, is_damage, too_late};
-use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
+use slipring_replica::{AwaitedKeys, Proposal, is_damage, too_late};
+use slipring_requests::{EncodedOutcomes, Item, Pipeline, Progress, Site, TransactionItem};
 use smallvec::SmallVec;
 
 use super::admin_tasks::{check_not_restoring, is_restoring};
@@ -26,6 +26,9 @@ use crate::step::Action;
 
 /// A proposal with scripts, collections or large requests also ends after this time.
 const TIME_SLICE: Duration = Duration::from_millis(10);
+
+/// A job leaves keys to blocked clients for this long. On a busy key, some client may always have its turn.
+const YIELD_TIME: Duration = Duration::from_millis(300);
 
 /// A proposal takes no further job after this many requests.
 pub(super) const REQUESTS_MAX: usize = 1024;
@@ -92,23 +95,27 @@ impl<'l> JobBatch<'l> {
 }
 
 /// Why a request has no outcome yet. It has had no effect.
-enum Deferral {
+pub(super) enum Deferral {
     OwnTask,
     NextProposal,
     NextTick,
+    /// The next request of a blocked client.
+    Waiter,
     /// The release of a lock on one of these, or the end of a prepared transaction.
     Release(Vec<Target>),
 }
 
-impl JobRunner<'_> {
+impl<'r> JobRunner<'r> {
     /// Runs the waiting jobs in order, as far as the proposal has room.
-    pub(super) fn run_all(
+    pub(super) fn run_all<'b>(
         &self,
         ctx: &ReplicaContext<'_>,
-        proposal: &mut Proposal<'_>,
+        proposal: &mut Proposal<'b>,
         batch: &mut JobBatch<'_>,
         answers: &mut Answers<'_>,
-    ) {
+    ) where
+        'r: 'b,
+    {
         prefetch(ctx, &mut batch.sorted.waiting);
         while batch.requests < REQUESTS_MAX
             && !batch.sorted.needs_own_task
@@ -116,6 +123,10 @@ impl JobRunner<'_> {
             && let Some(job) = batch.sorted.waiting.pop_front()
         {
             if let Some(job) = self.admit(ctx, job, batch.began, answers) {
+                if let Some(waiters) = self.waiters {
+                    let is_patient = job.yielded_at.is_none_or(|at| batch.began.since(at) < YIELD_TIME);
+                    proposal.yield_to(is_patient.then_some(waiters as &dyn AwaitedKeys));
+                }
                 self.run(ctx, job, proposal, batch, answers);
             }
         }
@@ -135,7 +146,7 @@ impl JobRunner<'_> {
             return answers.send_back(job);
         }
         job.excuse_pause(ctx.local, now);
-        match self.earlier.of(ctx, &job) {
+        match self.earlier.map_or(Ok(None), |earlier| earlier.of(ctx, &job)) {
             Ok(None) if now < job.deadline => match job.check_labels(ctx.view, ctx.bucket.id) {
                 Ok(()) => return Some(job),
                 Err(error) => answers.give(job, Err(error)),
@@ -252,6 +263,13 @@ impl JobRunner<'_> {
             }
         };
         match ran {
+            // Planted bug: a pipeline is answered once its other shards have committed, and the last one has only run its commands.
+            Ok(Ok(()))
+                if planted("ReplyBeforeLastShard")
+                    && matches!(&job.task, Task::Pipeline(pipeline) if pipeline.is_last_of_several()) =>
+            {
+                answers.give(job, Ok(()));
+            }
             Ok(Ok(())) => batch.sorted.done.push(job),
             Ok(Err(error)) => answers.give(job, Err(error)),
             Err(Deferral::OwnTask) => {
@@ -261,6 +279,10 @@ impl JobRunner<'_> {
             }
             Err(Deferral::NextProposal) => batch.sorted.later.push(job),
             Err(Deferral::NextTick) => batch.sorted.parked.push(job),
+            Err(Deferral::Waiter) => {
+                job.yielded_at.get_or_insert(batch.began);
+                batch.sorted.parked.push(job);
+            }
             Err(Deferral::Release(targets)) => {
                 lock_waits::note_wait(ctx, &mut job, &targets, proposal);
                 batch.sorted.parked.push(job);
@@ -269,7 +291,7 @@ impl JobRunner<'_> {
     }
 
     /// Runs the first requests of a pipeline. It stops before the first one that must wait, so no later request overtakes it.
-    fn run_pipeline(
+    pub(super) fn run_pipeline(
         &self,
         ctx: &ReplicaContext<'_>,
         pipeline: &mut Pipeline,
@@ -327,7 +349,7 @@ impl JobRunner<'_> {
     fn run_request(
         &self,
         ctx: &ReplicaContext<'_>,
-        request: &mut ShardRequest,
+        request: &mut Item,
         proposal: &mut Proposal<'_>,
         batch: &mut JobBatch<'_>,
     ) -> Option<Result<Progress, Error>> {
@@ -336,17 +358,20 @@ impl JobRunner<'_> {
             Ok(Progress::Done) => {}
             other => return Some(other),
         }
-        let on = (ctx.shard.host.requests(), ctx.view, ctx.bucket);
-        let result = if request.is_on_demand() {
+        let on = Site { requests: ctx.shard.host.requests(), view: ctx.view, bucket: ctx.bucket };
+        let result = if request.transaction().is_none_or(TransactionItem::is_on_demand) {
             run_long(ctx, batch, proposal, is_known_long, |proposal, check_time| {
                 request.run(on, proposal, check_time)
             })
-        } else if request.is_large() {
+        } else if request.transaction().is_some_and(TransactionItem::is_large) {
             run_apart(ctx, batch, || request.run(on, proposal, &|| Ok(())))
         } else {
             return Some(request.run(on, proposal, &|| Ok(())));
         };
-        batch.is_out_of_time = ctx.local.now().since(batch.began) > TIME_SLICE;
+        // A short string takes no time worth a reading of the clock.
+        if proposal.take_used_keyspace() || request.commands() > 1 || request.transaction().is_some() {
+            batch.is_out_of_time = ctx.local.now().since(batch.began) > TIME_SLICE;
+        }
         result
     }
 
@@ -354,22 +379,26 @@ impl JobRunner<'_> {
     fn check_ready(
         &self,
         ctx: &ReplicaContext<'_>,
-        request: &ShardRequest,
+        request: &Item,
         proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
         check_not_restoring(ctx)?;
+        let Some(transaction) = request.transaction() else { return Ok(Progress::Done) };
         // The orders of keys follow the entries in flight.
-        if !proposal.takes_changes() && request.is_search() && self.raft.applied().0 != self.raft.log().last()
+        if !proposal.takes_changes()
+            && transaction.is_search()
+            && self.raft.applied().0 != self.raft.log().last()
         {
             return Ok(Progress::Later);
         }
-        match request.watched() {
+        match transaction.watched() {
             [] => Ok(Progress::Done),
             watched => self.check_watched(ctx, watched, proposal),
         }
     }
 
     /// The outcome that a client may hear after a run.
+    #[inline]
     fn outcome_of(
         &self,
         result: Result<Progress, Error>,
@@ -384,6 +413,7 @@ impl JobRunner<'_> {
             Err(_) if let Some(obstacle) = proposal.take_obstacle() => Err(match obstacle {
                 Obstacle::Locked(targets) => Deferral::Release(targets.into_vec()),
                 Obstacle::Unapplied => Deferral::NextProposal,
+                Obstacle::Awaited => Deferral::Waiter,
             }),
             // The next tick sees the damage, and hands the lead over. Another voter has the record, even if it is away for now.
             Err(error) if is_damage(&error) && self.raft.log().voters().members.len() > 1 => {
@@ -396,12 +426,15 @@ impl JobRunner<'_> {
 
 /// Lets the CPU cache misses of the next requests overlap.
 fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
+    if jobs.len() == 1 && jobs.iter().all(|job| job.task.len() == 1) {
+        return;
+    }
     let pipelines = jobs.iter_mut().filter_map(|job| match &mut job.task {
         Task::Pipeline(pipeline) => Some(pipeline),
         Task::Admin { .. } | Task::Step { .. } => None,
     });
     let requests = pipelines.flat_map(|pipeline| pipeline.requests_mut()).take(REQUESTS_MAX);
-    let mut positions: SmallVec<[Position; PREFETCH_KEYS]> = requests.map(ShardRequest::position).collect();
+    let mut positions: SmallVec<[Position; PREFETCH_KEYS]> = requests.map(|item| item.position()).collect();
     positions.dedup();
     for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
         ctx.bucket.prefetch(positions);

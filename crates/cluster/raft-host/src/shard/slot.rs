@@ -72,8 +72,10 @@ impl Slot {
             shard.lineage.own.send_modify(|own| own.inheritance = Some(Arc::clone(inheritance)));
             shard.watches.lock().wake_all();
         }
-        shard
-            .revision
-            .send_if_modified(|revision| std::mem::replace(revision, totals.revision) != totals.revision);
+        // A later subscriber reads the new value, so a shard without watches need not notify anyone.
+        shard.revision.send_if_modified(|revision| {
+            std::mem::replace(revision, totals.revision) != totals.revision
+                && shard.revision.receiver_count() > 0
+        });
     }
 }

@@ -11,8 +11,8 @@ use futures::future::OptionFuture;
 use slipring_model::{Error, ErrorKind, Moment};
 use slipring_replica::fetched::{Fetched, Wanted};
 use slipring_replica::locks::{Age, Mode};
-use slipring_replica::{Divided, Proposal, ShardState, View};
-use slipring_requests::{Progress, check_resolved};
+use slipring_replica::{Divided, Proposal, ShardState, View, Workspace};
+use slipring_requests::{Progress, Site, TransactionItem, check_resolved};
 use slipring_ring::SplitStage;
 use slipring_service::Context;
 use slipring_service::ledger::ShardWrites;
@@ -167,7 +167,10 @@ impl<'t> Transaction<'t> {
         let mut fetched = Fetched::new(self.shards.len() as u8);
         // Each run must draw the same numbers, or it would never have all its records.
         let random = u64::from_le_bytes(local.peering.own.entropy.bytes());
-        let watched: Vec<_> = group.requests().flat_map(|request| request.watched().to_vec()).collect();
+        let watched: Vec<_> = group
+            .requests()
+            .flat_map(|item| item.transaction().map_or(&[][..], TransactionItem::watched).to_vec())
+            .collect();
         let question: fn(Bytes) -> Wanted = if attempt.may_spare { group.question() } else { Wanted::Record };
         attempt
             .lock(
@@ -225,7 +228,9 @@ impl<'t> Transaction<'t> {
         let mut divided = loop {
             attempt.lock(wanted, &[], |shard, revision, found| fetched.add(shard, revision, found)).await?;
             let view = self.host.local.view();
-            let (_, mut proposal) = self.propose(&view, &fetched, attempt.now_ms(), random)?;
+            let mut workspace = Workspace::default();
+            let (_, mut proposal) =
+                self.propose(&view, &fetched, attempt.now_ms(), random, &mut workspace)?;
             let divided = proposal.recall_object(name).and_then(|()| proposal.divide());
             if !fetched.has_missed() {
                 break divided?;
@@ -242,6 +247,7 @@ impl<'t> Transaction<'t> {
         fetched: &'p Fetched,
         now_ms: u64,
         random: u64,
+        workspace: &'p mut Workspace,
     ) -> Result<(&'p ShardState, Proposal<'p>), Error> {
         let id = self.first_shard().id.bucket;
         let known = view.bucket(id).ok_or_else(slipring_replica::switching)?;
@@ -250,6 +256,7 @@ impl<'t> Transaction<'t> {
             bucket,
             fetched,
             Context { now_ms, random, ..self.host.local.context(&bucket.policy) },
+            workspace,
         );
         proposal.allow_detaching();
         if view.layout.records_edits(id) {
@@ -281,7 +288,9 @@ impl<'t> Transaction<'t> {
         random: u64,
     ) -> Result<Divided, Error> {
         let local = &self.host.local;
-        if !self.is_long && !group.requests().any(|request| request.is_large()) {
+        if !self.is_long
+            && !group.requests().any(|item| item.transaction().is_some_and(TransactionItem::is_large))
+        {
             let began = local.now();
             let is_late = Cell::new(false);
             let check_time = || {
@@ -316,7 +325,9 @@ impl<'t> Transaction<'t> {
     ) -> Result<Divided, Error> {
         let local = &self.host.local;
         let view = local.view();
-        let (bucket, mut proposal) = self.propose(&view, fetched, now_ms, random)?;
+        let mut workspace = Workspace::default();
+        let (bucket, mut proposal) = self.propose(&view, fetched, now_ms, random, &mut workspace)?;
+        let site = Site { requests: self.host.requests(), view: &view, bucket };
         // On keys that only seem absent, a script may loop for ever. So it guesses no longer than it has run before.
         let began = local.now();
         let guessing = Cell::new(None);
@@ -334,8 +345,7 @@ impl<'t> Transaction<'t> {
         };
         let is_shared = group.is_shared();
         group.run(|request| {
-            let outcome = match request.run((self.host.requests(), &view, bucket), &mut proposal, &check_time)
-            {
+            let outcome = match request.run(site, &mut proposal, &check_time) {
                 Ok(Progress::Done) => Ok(()),
                 Ok(Progress::Later) => Err(Error::unavailable(
                     "the request could not run across shards; nothing was done: try again",

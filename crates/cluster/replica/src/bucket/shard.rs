@@ -17,6 +17,7 @@ use slipring_model::{Error, PartitionId, Position, Room, limits, record_name};
 use slipring_service::Cell;
 use slipring_service::keyspace::{ShardRecord, is_flush_mark};
 use slipring_storage::{PackCache, Write};
+use smallvec::SmallVec;
 
 use super::records::live::Counts;
 use super::records::scan::{PieceSize, ShardPage};
@@ -57,7 +58,7 @@ impl ShardState {
     pub fn apply(&self, changes: &[u8], spliced: &SplicedRecords, also: &[Write<'_>]) -> Result<(), Refusal> {
         // A count would parse the entry once more.
         let count = (changes.len() / USUAL_CHANGE_BYTES + 1).min(limits::PIPELINE_IN_FLIGHT_MAX);
-        let mut effects = Vec::with_capacity(count);
+        let mut effects = SmallVec::<[Effect; 2]>::with_capacity(count);
         let mut writes = Vec::with_capacity(count + also.len());
         let mut spliced = spliced.iter();
         let mut flush_mark = None;
@@ -233,7 +234,7 @@ impl ShardState {
         effects: &[Effect],
         also: &[Write<'w>],
     ) -> Result<(), Refusal> {
-        let mut ids: Vec<PartitionId> =
+        let mut ids: SmallVec<[PartitionId; 16]> =
             writes.iter().map(|write| write.at.position.partition(self.bits)).collect();
         ids.sort_unstable();
         ids.dedup();

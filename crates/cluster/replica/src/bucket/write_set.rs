@@ -24,6 +24,9 @@ pub(crate) struct Effect {
 /// The cache of a write that has read no pack. All such writes share it, so that none builds and drops its own.
 pub(super) static NO_PACKS: LazyLock<PackCache> = LazyLock::new(PackCache::default);
 
+/// A write set that is used again keeps a buffer of up to this size.
+const BYTES_KEPT: usize = 32 * 1024;
+
 /// The changes. One buffer contains all names and records.
 #[derive(Default)]
 pub(crate) struct WriteSet {
@@ -235,8 +238,18 @@ impl WriteSet {
         &self.bytes
     }
 
-    pub(super) fn into_bytes(self) -> Vec<u8> {
-        self.bytes
+    /// Takes the bytes of a log entry, and begins the next one.
+    pub(super) fn take_bytes(&mut self) -> Vec<u8> {
+        let Some(log) = self.log.as_mut().filter(|_| self.bytes.capacity() <= BYTES_KEPT) else {
+            return std::mem::replace(self, Self::for_log()).bytes;
+        };
+        log.latest.clear();
+        log.links.clear();
+        (log.growth, log.counted_growth, log.counted_until) = Default::default();
+        self.entries.clear();
+        let bytes = self.bytes.as_slice().to_vec();
+        self.bytes.clear();
+        bytes
     }
 
     pub(super) fn is_empty(&self) -> bool {

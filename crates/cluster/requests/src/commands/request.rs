@@ -1,32 +1,31 @@
-//! Commands on their way to a shard or a coordinator, with the replies of their last run.
+//! Commands as one request: for the coordinator of a quorum bucket, as a step of a transaction, or outside of any pipeline.
 
 use bytes::Bytes;
 use slipring_clients::{ClientMemory, Held, Waiting, counted};
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{Error, ErrorKind, Position};
 use slipring_peering::Peering;
-use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Reach, Transactor};
+use slipring_service::keyspace::{Indexer, KeyUse, Keyspace, Reach};
 use slipring_service::{Access, Consistency, Rules};
 
 use super::{Commands, Replies, access_of};
 use crate::batching::list::Lists;
 use crate::operation::forwarder::Forwarder;
-use crate::operation::services::{Reader, for_another_node};
+use crate::operation::services::{BatchReader, Reader, for_another_node};
 use crate::operation::{Channel, Operation, Recipient, after_run, no_room_for_answer};
+use crate::requests::item::batch::BatchItem;
 
 pub(crate) struct CommandRequest<C: Commands, R = Channel<<C as Commands>::Replies>> {
     /// The name of the header of the first key.
     name: Bytes,
-    /// Absent while the request waits for its next use.
-    commands: Option<C>,
+    commands: C,
     /// Empty unless the last run counts.
     replies: C::Replies,
     /// The memory of these replies.
     held: Option<Held>,
     /// Whether they count from their first byte, because they are among very many.
     counts_all_bytes: bool,
-    /// Absent for a peer's request, and for a lent one. That keeps its outcome until its connection has it back.
+    /// Absent for a peer's request.
     client: Option<R>,
-    failure: Option<Error>,
     waiting: Option<Waiting>,
 }
 
@@ -34,41 +33,13 @@ impl<C: Commands, R> CommandRequest<C, R> {
     pub(crate) fn new(name: Bytes, commands: C, client: Option<R>) -> Self {
         Self {
             name,
-            commands: Some(commands),
+            commands,
             replies: C::Replies::default(),
             held: None,
             counts_all_bytes: false,
             client,
-            failure: None,
             waiting: None,
         }
-    }
-
-    /// Uses a request again after [`Self::take_outcome`].
-    #[inline]
-    pub(crate) fn refill(&mut self, name: Bytes, commands: C) {
-        assert!(self.commands.is_none(), "a request has one use at a time");
-        self.name = name;
-        self.commands = Some(commands);
-    }
-
-    /// Exchanges the replies for a buffer whose replies have left, and lets go of the client's input.
-    ///
-    /// # Errors
-    /// The commands have failed as a whole.
-    #[inline]
-    pub(crate) fn take_outcome(&mut self, replies: &mut C::Replies) -> Result<(), Error> {
-        self.name = Bytes::new();
-        self.commands = None;
-        self.held = None;
-        replies.clear();
-        std::mem::swap(&mut self.replies, replies);
-        self.failure.take().map_or(Ok(()), Err)
-    }
-
-    #[inline]
-    fn commands(&self) -> &C {
-        self.commands.as_ref().expect("a request on its way has commands")
     }
 }
 
@@ -86,7 +57,7 @@ impl<C: Commands, R: Recipient<C::Replies>> Operation for CommandRequest<C, R> {
     }
 
     fn access(&self) -> Access {
-        access_of(self.commands())
+        access_of(&self.commands)
     }
 
     fn is_on_demand(&self) -> bool {
@@ -95,27 +66,7 @@ impl<C: Commands, R: Recipient<C::Replies>> Operation for CommandRequest<C, R> {
 
     fn run_on_demand(&mut self, keys: &Keyspace<'_>) -> Result<usize, Error> {
         self.replies.clear();
-        let commands = self.commands.as_ref().expect("a request on its way has commands");
-        commands.run_together(keys, &mut self.replies).map(|()| self.replies.bytes())
-    }
-
-    fn batch_length(&self) -> usize {
-        self.commands().count()
-    }
-
-    fn run_batch(&mut self, limits: BatchLimits<'_>, shard: &mut dyn Transactor) -> bool {
-        self.drop_response();
-        let commands = self.commands.as_ref().expect("a request on its way has commands");
-        commands.run_each(limits, shard, &mut self.replies);
-        self.replies.count() > 0
-    }
-
-    fn keep_held(&mut self, held: Option<Held>) {
-        self.held = held;
-    }
-
-    fn is_unfinished(&self) -> bool {
-        (1..self.batch_length()).contains(&self.replies.count())
+        self.commands.run_together(keys, &mut self.replies).map(|()| self.replies.bytes())
     }
 
     fn count_small_response(&mut self) {
@@ -141,27 +92,27 @@ impl<C: Commands, R: Recipient<C::Replies>> Operation for CommandRequest<C, R> {
     }
 
     fn key_uses(&self) -> Vec<KeyUse> {
-        self.commands().key_uses()
+        self.commands.key_uses()
     }
 
     fn reach(&self) -> Reach {
-        self.commands().reach()
+        self.commands.reach()
     }
 
     fn is_script(&self) -> bool {
-        self.commands().has_script()
+        self.commands.has_script()
     }
 
     fn set_between_runs(&self, is_between_runs: bool) {
-        self.commands().set_between_runs(is_between_runs);
+        self.commands.set_between_runs(is_between_runs);
     }
 
     fn ignores_value(&self) -> bool {
-        self.commands().ignores_values()
+        self.commands.ignores_values()
     }
 
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
-        self.commands().encode(bytes);
+        self.commands.encode(bytes);
         Ok(())
     }
 
@@ -185,11 +136,8 @@ impl<C: Commands, R: Recipient<C::Replies>> Operation for CommandRequest<C, R> {
         if result.is_err() {
             self.drop_response();
         }
-        match self.client.take() {
-            Some(client) => {
-                client.receive((result.map(|()| std::mem::take(&mut self.replies)), self.held.take()))
-            }
-            None => self.failure = result.err(),
+        if let Some(client) = self.client.take() {
+            client.receive((result.map(|()| std::mem::take(&mut self.replies)), self.held.take()));
         }
     }
 }
@@ -207,11 +155,25 @@ impl<C: Commands, F: Fn(&Bytes) -> Result<C, Error> + Send + Sync> Reader for De
         Ok(Box::new(CommandRequest::<C>::new(name, commands, None)))
     }
 
+    fn of_batches(&self) -> Option<&dyn BatchReader> {
+        Some(self)
+    }
+
     fn rules(&self) -> &'static dyn Rules {
         C::RULES
     }
 
     fn needs(&self) -> Consistency {
         Consistency::Linearizable
+    }
+}
+
+impl<C: Commands, F: Fn(&Bytes) -> Result<C, Error>> BatchReader for Decoder<F> {
+    fn read_batch(&self, name: Bytes, commands: &Bytes) -> Result<Box<BatchItem>, Error> {
+        let commands = self.0(commands).map_err(for_another_node)?;
+        let position = Position::of(&name);
+        let mut batch = BatchItem::empty::<C>();
+        batch.fill(name, position, commands);
+        Ok(batch)
     }
 }

@@ -132,6 +132,11 @@ impl QuorumCommitter {
         }
     }
 
+    #[inline]
+    pub(crate) fn has_batches(&self) -> bool {
+        self.batches.iter().any(|batches| batches.len() > 0)
+    }
+
     /// Starts all batches together with those of other callers that are ready now.
     pub(crate) async fn start_shared(&mut self, requests: &Arc<Requests>) {
         let count = self.batches.iter().filter(|batches| batches.len() > 0).count();

@@ -9,8 +9,10 @@ use crate::admission::Lookup;
 use crate::labels::resolved_at;
 use crate::operation::{Operation, Steps};
 use crate::requests::Requests;
+use crate::requests::item::Item;
+use crate::requests::item::batch::BatchItem;
+use crate::requests::item::transaction::{Conditions, TransactionItem, TtlStart};
 use crate::requests::pipeline::{Lender, Pipeline, ShardAddress};
-use crate::requests::strong::{Conditions, Lent, ShardRequest, TtlStart};
 
 /// An idle connection keeps this many pipelines for its next commands.
 const PIPELINES_KEPT: usize = 16;
@@ -30,7 +32,9 @@ pub(crate) struct RaftCommitter {
 impl RaftCommitter {
     #[inline]
     pub(crate) fn start(&mut self, requests: &Requests) {
+        let has_several = self.pipelines.len() > 1;
         while let Some(mut pipeline) = self.pipelines.pop() {
+            pipeline.set_last_of_several(has_several && self.pipelines.is_empty());
             self.usual_length = pipeline.len().min(limits::BATCH_REQUESTS_MAX);
             pipeline.lend_from(&mut self.lender);
             pipeline.submit(requests);
@@ -44,9 +48,16 @@ impl RaftCommitter {
 
     /// Takes commands that return to their connection.
     #[inline]
-    pub(crate) fn lend(&mut self, admitted: Admitted<'_>, mut commands: Box<dyn Operation>, lent: Lent) {
-        count(admitted.requests, commands.as_mut());
-        self.push(admitted, ShardRequest::lent(commands, admitted.target.position, lent));
+    pub(crate) fn lend(&mut self, admitted: Admitted<'_>, mut batch: Box<BatchItem>) {
+        let requests = admitted.requests;
+        let mut waiting = requests.accept(false);
+        let further_commands = batch.len() - 1;
+        if further_commands > 0 {
+            requests.metrics.coordinated.inc_by(further_commands as u64);
+            waiting.add_commands(further_commands);
+        }
+        batch.waiting = Some(waiting);
+        self.push(admitted, Item::Batch(batch));
     }
 
     /// Resumes a pipeline that has returned, or keeps it for later commands.
@@ -72,11 +83,7 @@ impl RaftCommitter {
     }
 
     #[inline]
-    fn push(
-        &mut self,
-        Admitted { requests, target, options, began }: Admitted<'_>,
-        mut request: ShardRequest,
-    ) {
+    fn push(&mut self, Admitted { requests, target, options, began }: Admitted<'_>, mut request: Item) {
         let bucket = &target.bucket.bucket;
         let mut shards = target.bucket.shards.unwrap_or(1);
         // Requests keep their order only within a pipeline. So all go by the shards that their caller has seen first, and the router
@@ -98,7 +105,7 @@ impl RaftCommitter {
         let limit = requests.local.timeouts.request;
         let timeout = options.deadline.map_or(limit, |asked| asked.min(limit));
         let deadline = began.after(timeout);
-        request.set_options(options);
+        request.state_mut().set_options(options);
         if let Some(pipeline) = self.pipelines.iter_mut().find(|pipeline| pipeline.address() == address) {
             return pipeline.push(request, deadline);
         }
@@ -108,18 +115,6 @@ impl RaftCommitter {
         pipeline.push(request, deadline);
         self.pipelines.push(pipeline);
     }
-}
-
-/// Counts a request and each of its commands in the load of the node.
-#[inline]
-fn count(requests: &Requests, operation: &mut dyn Operation) {
-    let mut waiting = requests.accept(false);
-    let further_commands = operation.batch_length() - 1;
-    if further_commands > 0 {
-        requests.metrics.coordinated.inc_by(further_commands as u64);
-        waiting.add_commands(further_commands);
-    }
-    operation.count_in_load(waiting);
 }
 
 impl Committer for RaftCommitter {
@@ -132,8 +127,9 @@ impl Committer for RaftCommitter {
     ) {
         match lookup {
             Lookup::Header | Lookup::OnDemand if ttl_start_ms.is_none() => {
-                count(admitted.requests, operation.as_mut());
-                return self.push(admitted, ShardRequest::of(operation));
+                operation.count_in_load(admitted.requests.accept(false));
+                let single = TransactionItem::single(admitted.target.position, operation);
+                return self.push(admitted, Item::Transaction(single));
             }
             // The leader finds the cells.
             Lookup::Search | Lookup::Query => operation.set_found(Found::default()),
@@ -142,10 +138,10 @@ impl Committer for RaftCommitter {
         let waiting = admitted.requests.accept(false);
         let mut conditions = Conditions::default();
         conditions.ttl_starts.extend(ttl_start_ms.map(|time_ms| TtlStart { step: 0, time_ms }));
-        self.push(
-            admitted,
-            ShardRequest::of_transaction(Steps::from_buf([operation]), conditions, None, waiting),
-        );
+        let steps = Steps::from_buf([operation]);
+        let transaction =
+            TransactionItem::of_steps(admitted.target.position, steps, conditions, None, waiting);
+        self.push(admitted, Item::Transaction(transaction));
     }
 
     fn add_transaction(&mut self, admitted: Admitted<'_>, mut body: TransactionBody) {
@@ -161,6 +157,9 @@ impl Committer for RaftCommitter {
             body.conditions.groups = std::iter::once(0..body.steps.len()).collect();
         }
         let waiting = admitted.requests.accept(false);
-        self.push(admitted, ShardRequest::of_transaction(body.steps, body.conditions, body.client, waiting));
+        let TransactionBody { steps, conditions, client, .. } = body;
+        let transaction =
+            TransactionItem::of_steps(admitted.target.position, steps, conditions, client, waiting);
+        self.push(admitted, Item::Transaction(transaction));
     }
 }

@@ -12,6 +12,7 @@ use crate::commands::{Commands, Decoder};
 use crate::operation::forwarder::Forwarder;
 use crate::operation::transaction::{Encoded, Owner, QuorumTransaction};
 use crate::operation::{Client, Operation, Steps, Typed};
+use crate::requests::item::batch::BatchItem;
 
 /// Decodes the requests of one service that peers forward.
 pub(crate) trait Reader: Send + Sync {
@@ -27,9 +28,20 @@ pub(crate) trait Reader: Send + Sync {
     /// Decodes a request that has no client.
     fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error>;
 
+    /// Present if its requests are batches of commands.
+    fn of_batches(&self) -> Option<&dyn BatchReader> {
+        None
+    }
+
     fn rules(&self) -> &'static dyn Rules;
 
     fn needs(&self) -> Consistency;
+}
+
+/// Decodes the batches that peers forward to the leader of a shard.
+pub(crate) trait BatchReader {
+    /// `name` is that of the header of the first key.
+    fn read_batch(&self, name: Bytes, commands: &Bytes) -> Result<Box<BatchItem>, Error>;
 }
 
 struct Of<S: 'static>(&'static S);

@@ -14,16 +14,14 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use slipring_model::{BucketId, Error, ErrorKind, Moment, limits, planted};
 
-use crate::operation::Operation;
 use crate::requests::Requests;
-use crate::requests::strong::{Lent, ShardRequest, invalid_request, put_part, take_part};
+use crate::requests::item::Item;
+use crate::requests::item::batch::{BatchItem, JOB_BYTES, RECEIPT_BYTES};
+use crate::requests::item::parts::{invalid_request, put_part, take_part};
+use crate::requests::item::transaction::TransactionItem;
 use loan::Loan;
 pub(crate) use loan::{Lender, Lost};
 
-/// The bytes of the requests, or of the responses, after which a forwarded job ends.
-pub(super) const JOB_BYTES: usize = 1024 * 1024;
-/// No write follows so many bytes of responses in a forwarded job, because the write's receipt must contain them.
-pub(super) const RECEIPT_BYTES: usize = 64 * 1024;
 /// A pipeline with room for more requests is not kept for later commands.
 const REQUESTS_KEPT: usize = 4;
 /// The first byte of an outcome in a list.
@@ -61,13 +59,15 @@ pub enum Encoding {
 
 /// Requests for one shard, in order.
 pub struct Pipeline {
-    requests: VecDeque<ShardRequest>,
+    requests: VecDeque<Item>,
     /// The shard of its last job, or of its first one.
     address: ShardAddress,
     /// Present while it is away from a connection whose commands it has.
     loan: Option<Loan<Box<Self>>>,
-    /// Lent commands with an outcome, in order.
-    answered: VecDeque<Answered>,
+    /// The batches with an outcome, in order.
+    answered: VecDeque<Box<BatchItem>>,
+    /// Whether its caller has sent pipelines to other shards just before it.
+    is_last_of_several: bool,
     /// Whether its last job has made progress in time, so that the next one gets a whole timeout.
     renews_deadline: bool,
     /// The number of requests that the last attempt has sent or run. The job's outcome applies only to them.
@@ -82,12 +82,6 @@ pub struct Pipeline {
     epoch: u64,
 }
 
-struct Answered {
-    commands: Box<dyn Operation>,
-    lent: Lent,
-    may_go_on: bool,
-}
-
 /// The outcomes of a forwarded job, encoded while its requests run.
 pub struct EncodedOutcomes {
     encoding: Encoding,
@@ -98,6 +92,19 @@ pub struct EncodedOutcomes {
     receipt_end: Option<usize>,
 }
 
+impl Requests {
+    /// Sends the requests for strong buckets to this router from now on. The router uses the requests itself, so it comes later.
+    pub fn route_with(&self, router: Weak<dyn ShardRouter>) {
+        self.shards.get_or_init(|| router);
+    }
+
+    /// Whether this node runs a service.
+    #[must_use]
+    pub fn runs(&self, service: &str) -> bool {
+        self.services.reader(service).is_ok()
+    }
+}
+
 impl Pipeline {
     /// An empty pipeline that has not begun.
     pub(crate) fn with_capacity(capacity: usize) -> Box<Self> {
@@ -106,6 +113,7 @@ impl Pipeline {
             address: ShardAddress { bucket: BucketId(0), shard: 0, of: 1 },
             loan: None,
             answered: VecDeque::new(),
+            is_last_of_several: false,
             renews_deadline: false,
             attempted: None,
             encoding: None,
@@ -148,31 +156,43 @@ impl Pipeline {
         self.requests.capacity().max(self.answered.capacity()) <= REQUESTS_KEPT
     }
 
+    #[inline]
     pub(crate) fn has_writes(&self) -> bool {
-        !self.requests.iter().all(ShardRequest::is_read)
+        !self.requests.iter().all(Item::is_read)
     }
 
     /// Lets it return to its connection, if it has commands.
     #[inline]
     pub(crate) fn lend_from(&mut self, lender: &mut Option<Lender<Box<Self>>>) {
-        if self.requests.iter().any(|request| request.lent.is_some()) {
+        if self.requests.iter().any(|item| matches!(item, Item::Batch(_))) {
             self.loan = Some(lender.get_or_insert_default().lend());
         }
     }
 
-    #[inline]
-    pub(crate) fn next_answered(&self) -> Option<Lent> {
-        self.answered.front().map(|answered| answered.lent)
+    /// Whether its caller has sent pipelines to other shards just before it.
+    #[must_use]
+    pub fn is_last_of_several(&self) -> bool {
+        self.is_last_of_several
     }
 
-    /// The next commands with an outcome, and whether nothing has run behind them.
     #[inline]
-    pub(crate) fn take_answered(&mut self) -> Option<(Box<dyn Operation>, bool)> {
-        self.answered.pop_front().map(|answered| (answered.commands, answered.may_go_on))
+    pub(crate) fn set_last_of_several(&mut self, is_last_of_several: bool) {
+        self.is_last_of_several = is_last_of_several;
+    }
+
+    /// The tag of the next batch with an outcome.
+    #[inline]
+    pub(crate) fn next_answered(&self) -> Option<u32> {
+        self.answered.front().map(|batch| batch.lent.tag)
+    }
+
+    #[inline]
+    pub(crate) fn take_answered(&mut self) -> Option<Box<BatchItem>> {
+        self.answered.pop_front()
     }
 
     /// Puts the rest of some commands back to their place. They get a whole timeout, however long their client has waited.
-    pub(crate) fn push_front(&mut self, mut request: ShardRequest) {
+    pub(crate) fn push_front(&mut self, mut request: Item) {
         if self.address.of > 1 {
             request.note_places(self.address.shard, self.address.of);
         }
@@ -187,7 +207,7 @@ impl Pipeline {
     }
 
     #[inline]
-    pub(crate) fn push(&mut self, request: ShardRequest, deadline: Moment) {
+    pub(crate) fn push(&mut self, request: Item, deadline: Moment) {
         self.deadline = self.deadline.min(deadline);
         self.is_read = self.is_read && request.is_read();
         // Planted bug: a read of a shard does not wait for the earlier writes of its pipeline.
@@ -203,12 +223,14 @@ impl Pipeline {
 
     /// The number of requests.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         self.requests.len()
     }
 
     /// Whether all requests are answered.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -238,13 +260,15 @@ impl Pipeline {
 
     /// The number of requests to which the job's outcome applies.
     #[must_use]
+    #[inline]
     pub fn attempted(&self) -> usize {
-        let ends_at_first = || self.requests.front().is_some_and(ShardRequest::ends_job);
+        let ends_at_first = || self.requests.front().is_some_and(Item::ends_job);
         self.attempted.unwrap_or_else(|| if ends_at_first() { 1 } else { self.len() })
     }
 
     /// The requests, for the leader. It must then call [`Pipeline::note_ran`].
-    pub fn requests_mut(&mut self) -> impl Iterator<Item = &mut ShardRequest> {
+    #[inline]
+    pub fn requests_mut(&mut self) -> impl Iterator<Item = &mut Item> {
         self.requests.iter_mut()
     }
 
@@ -260,7 +284,7 @@ impl Pipeline {
 
     #[cold]
     fn divide(&mut self, bucket: BucketId, shards: u8) -> ShardAddress {
-        let shard = self.requests.front_mut().map_or(0, |request| request.position().shard(shards));
+        let shard = self.requests.front().map_or(0, |request| request.position().shard(shards));
         for request in &mut self.requests {
             if !request.place_again(shard, shards) {
                 break;
@@ -273,7 +297,7 @@ impl Pipeline {
     #[must_use]
     #[inline]
     pub fn begins_elsewhere(&self) -> bool {
-        self.is_divided && self.requests.front().is_some_and(|request| request.is_elsewhere)
+        self.is_divided && self.requests.front().is_some_and(|request| request.state().is_elsewhere)
     }
 
     /// Submits it again after a job without any effect, because its shard has split.
@@ -284,17 +308,25 @@ impl Pipeline {
 
     /// Whether its first request is a transaction across shards. Its own node runs that, and then resumes the others.
     #[must_use]
+    #[inline]
     pub fn begins_across_shards(&self) -> bool {
-        self.requests.front().is_some_and(ShardRequest::spans_shards)
+        self.requests.front().is_some_and(Item::spans_shards)
     }
 
-    /// Notes that the first `count` requests have their [outcomes](ShardRequest::set_outcome).
+    /// Notes that the first `count` requests have their [outcomes](Item::set_outcome).
     ///
     /// # Panics
     /// If `count` is 0, or more than there are requests.
+    #[inline]
     pub fn note_ran(&mut self, count: usize) {
         assert!((1..=self.len()).contains(&count), "each job makes progress");
         self.attempted = Some(count);
+    }
+
+    /// Forgets a run that does not count.
+    pub fn forget_run(&mut self) {
+        self.attempted = None;
+        self.requests.iter_mut().for_each(|item| item.set_outcome(Ok(())));
     }
 
     /// Answers the first requests, until `run` returns no outcome. Returns the rest, if it may run now.
@@ -302,7 +334,7 @@ impl Pipeline {
     pub fn answer_first(
         mut self: Box<Self>,
         requests: &Requests,
-        mut run: impl FnMut(&mut ShardRequest) -> Option<Result<(), Error>>,
+        mut run: impl FnMut(&mut Item) -> Option<Result<(), Error>>,
     ) -> Option<Box<Self>> {
         while let Some(request) = self.requests.front_mut() {
             let Some(outcome) = run(request) else { return Some(self) };
@@ -322,10 +354,11 @@ impl Pipeline {
             match &result {
                 Ok(()) => {}
                 Err(error) if error.kind == ErrorKind::OutcomeUnknown && request.is_read() => {
-                    request.failure =
-                        Some(Error::unavailable("the shard did not confirm the read in time; try again"));
+                    request.set_outcome(Err(Error::unavailable(
+                        "the shard did not confirm the read in time; try again",
+                    )));
                 }
-                Err(error) => request.failure = Some(error.clone()),
+                Err(error) => request.set_outcome(Err(error.clone())),
             }
             if left == 0 && request.has_met_other_shard() && request.widen() {
                 return self.go_on(requests, false);
@@ -341,14 +374,24 @@ impl Pipeline {
     /// Answers the first request. Returns whether its connection has commands that must run before the next one.
     #[inline]
     fn answer_next(&mut self, requests: &Requests, is_last: bool) -> bool {
-        let request = self.requests.front_mut().expect("a request stays until its answer");
-        let may_go_on = is_last && request.leaves_commands();
-        request.answer(requests);
-        if let Some(lent) = request.lent {
-            self.answered.push_back(Answered { commands: request.take_step(), lent, may_go_on });
+        let mut item = self.requests.pop_front().expect("an item stays until its answer");
+        match &item.state().failure {
+            None => item.publish_events(requests),
+            Some(error) => requests.metrics.count_error(error),
         }
-        self.requests.pop_front();
-        may_go_on
+        match item {
+            Item::Transaction(mut transaction) => {
+                transaction.answer(requests);
+                false
+            }
+            Item::Batch(mut batch) => {
+                let may_go_on = is_last && batch.leaves_commands();
+                batch.lent.may_go_on = may_go_on;
+                batch.settle(&requests.clients.memory);
+                self.answered.push_back(batch);
+                may_go_on
+            }
+        }
     }
 
     /// Returns it to its connection if that has replies to take. Otherwise submits the rest.
@@ -356,8 +399,9 @@ impl Pipeline {
     fn go_on(mut self: Box<Self>, requests: &Requests, renews_deadline: bool) {
         self.renews_deadline = renews_deadline;
         self.attempted = None;
-        if !self.answered.is_empty() {
-            self.loan.take().expect("lent commands have a lender").repay(self);
+        if let Some(last) = self.answered.back() {
+            let is_unfinished = last.lent.may_go_on || !self.is_empty();
+            self.loan.take().expect("lent commands have a lender").repay(self, is_unfinished);
         } else if !self.is_empty() {
             self.resume(requests);
         }
@@ -395,7 +439,8 @@ impl Pipeline {
     /// Publishes the events of a forwarded job that has succeeded.
     pub fn publish(&mut self, requests: &Requests) {
         let attempted = self.attempted();
-        for request in self.requests.iter_mut().take(attempted).filter(|request| request.failure.is_none()) {
+        for request in self.requests.iter_mut().take(attempted).filter(|item| item.state().failure.is_none())
+        {
             request.publish_events(requests);
         }
     }
@@ -442,14 +487,15 @@ impl Pipeline {
         let mut pipeline = Self::with_capacity(1);
         let decoded = &mut pipeline.requests;
         match encoding {
-            Encoding::Single => decoded.push_back(ShardRequest::decode(requests, bytes)?),
+            Encoding::Single => decoded.push_back(Item::decode(requests, bytes)?),
             Encoding::List => {
                 while decoded.is_empty()
                     || !bytes.is_empty() && decoded.len() < limits::PIPELINE_IN_FLIGHT_MAX
                 {
                     let request = take_part(&mut bytes).ok_or_else(invalid_request)?;
                     decoded.push_back(
-                        ShardRequest::decode(requests, request).unwrap_or_else(ShardRequest::rejected),
+                        Item::decode(requests, request)
+                            .unwrap_or_else(|error| Item::Transaction(TransactionItem::rejected(error))),
                     );
                 }
             }
@@ -481,7 +527,8 @@ impl Pipeline {
                 Some(Encoding::List) => take_outcome(&mut bytes).ok_or_else(invalid)?,
                 _ => Ok(std::mem::take(&mut bytes)),
             };
-            request.failure = response.and_then(|response| request.take_response(response)).err();
+            let outcome = response.and_then(|response| request.take_response(response));
+            request.set_outcome(outcome);
             if bytes.is_empty() {
                 self.attempted = Some(index + 1);
                 return Ok(());
@@ -494,12 +541,12 @@ impl Pipeline {
 impl EncodedOutcomes {
     /// Whether this request may still run in the same job.
     #[must_use]
-    pub fn has_room_for(&self, request: &ShardRequest) -> bool {
+    pub fn has_room_for(&self, request: &Item) -> bool {
         self.bytes.len() < RECEIPT_BYTES || self.bytes.len() < JOB_BYTES && request.is_read()
     }
 
     /// Adds the outcome of the next request.
-    pub fn push(&mut self, request: &ShardRequest) {
+    pub fn push(&mut self, request: &Item) {
         if self.encoding == Encoding::Single {
             self.failure = request.encode_response(&mut self.bytes).err();
             return;

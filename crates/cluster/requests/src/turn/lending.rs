@@ -5,7 +5,6 @@
 //!
 //! Invariant: no request of a pipeline overtakes a command of an earlier one.
 
-use std::any::Any;
 use std::future::poll_fn;
 
 use bytes::Bytes;
@@ -14,21 +13,21 @@ use slipring_model::{Error, ErrorKind, Position};
 use super::Turn;
 use crate::admission::name_of;
 use crate::call::CallOptions;
+use crate::commands::Commands;
 use crate::commands::admitting::admit_at;
-use crate::commands::{CommandRequest, Commands};
 use crate::commit::Admitted;
 use crate::entrance::Address;
-use crate::operation::Operation;
 use crate::protocol::Protocol;
+use crate::requests::item::Item;
+use crate::requests::item::batch::{BatchItem, Lent};
 use crate::requests::pipeline::{Lost, Pipeline};
-use crate::requests::strong::{Lent, ShardRequest};
 
-/// An idle connection keeps this many requests for its next commands.
-const REQUESTS_KEPT: usize = 16;
+/// An idle connection keeps this many items for its next commands.
+const ITEMS_KEPT: usize = 16;
 
-/// The requests of a turn that carry commands.
+/// The items that have returned to a turn.
 #[derive(Default)]
-pub(super) struct SpareRequests(Vec<Box<dyn Operation>>);
+pub(super) struct SpareItems(Vec<Box<BatchItem>>);
 
 /// A pipeline that has returned from its shard.
 pub struct Returned(Box<Pipeline>);
@@ -71,9 +70,9 @@ pub fn lend_commands<C: Commands, T>(
     if !matches!(Protocol::of(target.bucket), Protocol::Raft) {
         return Err(slipring_replica::switching());
     }
-    let request = turn.spare.fill(name, commands);
+    let batch = turn.spare.fill(name, target.position, commands, Lent { tag, ..Lent::default() });
     let admitted = Admitted { requests, target, options: address.options, began: address.arrival.now };
-    turn.batch.committers.raft.lend(admitted, request, Lent { tag, has_more: false });
+    turn.batch.committers.raft.lend(admitted, batch);
     Ok(())
 }
 
@@ -97,7 +96,7 @@ impl Returned {
     #[must_use]
     #[inline]
     pub fn next_tag(&self) -> Option<u32> {
-        self.0.next_answered().map(|lent| lent.tag)
+        self.0.next_answered()
     }
 
     /// Takes the outcome of these commands, and exchanges their replies for `replies`.
@@ -110,10 +109,11 @@ impl Returned {
         turn: &mut Turn<T>,
         replies: &mut C::Replies,
     ) -> CommandsOutcome {
-        let (mut request, may_go_on) = self.0.take_answered().expect("commands have an outcome");
-        let result = typed::<C>(&mut request).take_outcome(replies);
-        if turn.spare.0.len() < REQUESTS_KEPT {
-            turn.spare.0.push(request);
+        let mut batch = self.0.take_answered().expect("commands have an outcome");
+        let result = batch.take_outcome::<C>(replies);
+        let may_go_on = batch.lent.may_go_on;
+        if turn.spare.0.len() < ITEMS_KEPT {
+            turn.spare.0.push(batch);
         }
         CommandsOutcome { result, may_go_on }
     }
@@ -138,32 +138,32 @@ impl Returned {
         if let Some(Remainder { tag, key, commands, options, has_more }) = remainder {
             let name = name_of(key);
             let position = Position::of(&name);
-            let mut request = turn.spare.fill(name, commands);
+            let mut batch =
+                turn.spare.fill(name, position, commands, Lent { tag, has_more, may_go_on: false });
             let mut waiting = requests.load.add();
-            waiting.add_commands(request.batch_length() - 1);
-            request.count_in_load(waiting);
-            let mut request = ShardRequest::lent(request, position, Lent { tag, has_more });
-            request.set_options(&options);
-            pipeline.push_front(request);
+            waiting.add_commands(batch.len() - 1);
+            batch.waiting = Some(waiting);
+            batch.state.set_options(&options);
+            pipeline.push_front(Item::Batch(batch));
         }
         turn.batch.committers.raft.lend_again(requests, pipeline, may_run);
     }
 }
 
-impl SpareRequests {
+impl SpareItems {
     #[inline]
-    fn fill<C: Commands>(&mut self, name: Bytes, commands: C) -> Box<dyn Operation> {
-        let Some(mut request) = self.0.pop() else {
-            return Box::new(CommandRequest::<C>::new(name, commands, None));
-        };
-        typed::<C>(&mut request).refill(name, commands);
-        request
+    fn fill<C: Commands>(
+        &mut self,
+        name: Bytes,
+        position: Position,
+        commands: C,
+        lent: Lent,
+    ) -> Box<BatchItem> {
+        let mut batch = self.0.pop().unwrap_or_else(BatchItem::empty::<C>);
+        batch.fill(name, position, commands);
+        batch.lent = lent;
+        batch
     }
-}
-
-#[inline]
-fn typed<C: Commands>(request: &mut Box<dyn Operation>) -> &mut CommandRequest<C> {
-    (request.as_mut() as &mut dyn Any).downcast_mut().expect("a turn lends one type of commands")
 }
 
 #[cold]

@@ -1,6 +1,7 @@
 //! Runs the commands of a batch in order, as far as its limits allow.
 //!
-//! Commands share a transaction, so that a key and its pages are written once. If a command fails, a shard takes the transaction back,
+//! In a shard, the first commands that read or replace a short string run on its record, each as a transaction of its own. From
+//! the first other command on, they share a transaction on a keyspace, so that a key and its pages are written once. If a command fails, a shard takes the transaction back,
 //! runs the commands before that one again, and then gives the failed command a transaction that begins with it. If the changes are
 //! rejected as a whole, as on a full disk, each command gets a transaction of its own.
 //!
@@ -9,13 +10,17 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use slipring_model::{Error, Position};
+use slipring_formats::resp::Sink;
+use slipring_model::{Error, Position, limits};
 use slipring_service::keyspace::{BatchLimits, Keyspace, Setback, Transactor};
+use slipring_types::Effects;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::batch::Batch;
+use super::batch::{Batch, Request};
+use super::message::Lookups;
 use super::replies::Replies;
+use crate::reply::write_simple;
 
 /// In a quorum bucket, a batch ends after the command with which it has made so many steps, or has so many bytes of replies. It locks
 /// its partition meanwhile.
@@ -44,14 +49,86 @@ pub(super) fn in_one_transaction(
     run_commands(batch, 0..batch.len(), keys, replies, &mut must_end)
 }
 
-/// Runs the first commands, each with an outcome of its own.
+/// Runs the first commands, each with an outcome of its own. The rejection of a single command is an error, and no reply.
 pub(super) fn in_shard(
     batch: &Batch,
     limits: BatchLimits<'_>,
     shard: &mut dyn Transactor,
     replies: &mut Replies,
-) {
+) -> Result<(), Error> {
     replies.reserve(batch.len());
+    for (count, request) in batch.requests().enumerate() {
+        if count % PREFETCH_KEYS == 0 && count + 1 < batch.len() {
+            if (limits.is_time_over)() && count > 0 {
+                return Ok(());
+            }
+            shard.prefetch(&next_positions(batch.requests_in(count..batch.len())));
+        }
+        let result = run_on_string(request, shard, replies);
+        if !matches!(result, Ok(true)) {
+            replies.truncate(count);
+        }
+        match result {
+            Ok(true) => {}
+            Ok(false) => return on_keyspace(batch, limits, shard, replies),
+            Err(Setback::Deferred) => return Ok(()),
+            Err(Setback::Rejected(error)) => reject(batch, error, shard, replies)?,
+        }
+        if replies.bytes() >= limits.reply_bytes {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns `false` if the command needs a keyspace.
+#[inline]
+fn run_on_string(
+    request: Request<'_>,
+    shard: &mut dyn Transactor,
+    replies: &mut Replies,
+) -> Result<bool, Setback> {
+    let Request { words, call, .. } = request;
+    let (None, Some(position), Some(key)) = (&call.task, call.position, words.get(1)) else {
+        return Ok(false);
+    };
+    let spec = super::spec_of(request);
+    let handler = spec.facts.handler.as_ref().filter(|handler| handler.needs_only_string(words));
+    let Some(handler) = handler.filter(|_| key.len() <= limits::KEY_BYTES_MAX) else { return Ok(false) };
+    // A key with a known position is the name of its header.
+    shard.on_string(key, position, spec.consumes(), &mut |context, cells| {
+        let mut effects = Effects::default();
+        let reply = handler.run_on_string(context, cells, words, &mut effects);
+        write_simple(&reply, &mut Sink { out: &mut replies.buffer, is_resp3: call.is_resp3 });
+        let Effects { hits, misses, expires_at, .. } = effects;
+        replies.end_reply(Lookups { hits, misses, expires_at }, None);
+        replies.bytes()
+    })
+}
+
+fn reject(batch: &Batch, error: Error, shard: &dyn Transactor, replies: &mut Replies) -> Result<(), Error> {
+    if batch.len() == 1 {
+        return Err(error);
+    }
+    shard.count_rejection(&error);
+    replies.push_error(&error);
+    Ok(())
+}
+
+fn next_positions<'b>(requests: impl Iterator<Item = Request<'b>>) -> SmallVec<[Position; PREFETCH_KEYS]> {
+    let mut positions: SmallVec<_> =
+        requests.take(PREFETCH_KEYS).filter_map(|request| request.call.position).collect();
+    positions.dedup();
+    positions
+}
+
+/// Goes on with the first command that has no reply.
+fn on_keyspace(
+    batch: &Batch,
+    limits: BatchLimits<'_>,
+    shard: &mut dyn Transactor,
+    replies: &mut Replies,
+) -> Result<(), Error> {
     let mut is_one_by_one = false;
     // The index of a command that has failed behind others.
     let mut failed = None;
@@ -82,7 +159,7 @@ pub(super) fn in_shard(
         });
         let reached = replies.len();
         match result {
-            Ok(()) if reached < end => return,
+            Ok(()) if reached < end => return Ok(()),
             Ok(()) => {}
             Err(setback) => {
                 replies.truncate(first);
@@ -90,17 +167,16 @@ pub(super) fn in_shard(
                     failed = Some(reached);
                     continue;
                 }
-                let Setback::Rejected(error) = setback else { return };
+                let Setback::Rejected(error) = setback else { return Ok(()) };
                 if reached > first + 1 {
                     is_one_by_one = true;
                     continue;
                 }
-                shard.count_rejection(&error);
-                replies.push_error(&error);
+                reject(batch, error, shard, replies)?;
             }
         }
         if replies.len() == batch.len() || replies.bytes() >= limits.reply_bytes || (limits.is_time_over)() {
-            return;
+            return Ok(());
         }
     }
 }
@@ -116,12 +192,9 @@ fn run_commands(
     let mut requests = batch.requests_in(range);
     let mut last_reading = Instant::now();
     for count in 0.. {
-        if count % PREFETCH_KEYS == 0 && requests.len() > 1 && !keys.merges {
-            let next = requests.clone().take(PREFETCH_KEYS);
-            let mut positions: SmallVec<[Position; PREFETCH_KEYS]> =
-                next.filter_map(|request| request.call.position).collect();
-            positions.dedup();
-            keys.prefetch(&positions);
+        // The caller has prefetched the first keys.
+        if count > 0 && count % PREFETCH_KEYS == 0 && requests.len() > 1 && !keys.merges {
+            keys.prefetch(&next_positions(requests.clone()));
         }
         let Some(request) = requests.next() else { break };
         // A quorum bucket has only this transaction, so a script must not delay the later commands either.

@@ -67,10 +67,8 @@ pub(super) fn decode_batch(bytes: &Bytes, node: Option<&ScriptNode>) -> Result<B
             words.push(bytes.slice_ref(take(&mut rest)?));
         }
         let (is_resp3, is_read) = take(&mut rest)?;
-        // It only serves the prefetch, so it may be that of another word than a key.
-        let key = words
-            .get(1)
-            .filter(|key| count > 1 && key.len() <= PREFETCHED_BYTES_MAX && record_name::is_plain(key));
+        // It counts only for a command with one key, and otherwise serves the prefetch.
+        let key = words.get(1).filter(|key| key.len() <= PREFETCHED_BYTES_MAX && record_name::is_plain(key));
         let position = key.map(|key| Position::of(key));
         let is_plain = matches!(task, Task::Command { waiter: None, is_retry: false, is_limited: false, .. });
         let task = (!is_plain).then(|| Box::new(task));

@@ -140,12 +140,12 @@ impl Stats {
     }
 
     /// Adds the counts of a connection.
-    pub(crate) fn add(&self, counts: Counts) {
+    pub(crate) fn take(&self, counts: &mut Counts) {
         for (total, more) in [
-            (&self.hits, counts.hits),
-            (&self.misses, counts.misses),
-            (&self.input_bytes, counts.input_bytes),
-            (&self.output_bytes, counts.output_bytes),
+            (&self.hits, std::mem::take(&mut counts.hits)),
+            (&self.misses, std::mem::take(&mut counts.misses)),
+            (&self.input_bytes, std::mem::take(&mut counts.input_bytes)),
+            (&self.output_bytes, std::mem::take(&mut counts.output_bytes)),
         ] {
             if more > 0 {
                 total.fetch_add(more, Relaxed);
@@ -153,8 +153,12 @@ impl Stats {
         }
         if !counts.errors.is_empty() {
             let mut errors = self.errors.lock();
-            counts.errors.into_iter().for_each(|(word, count)| *errors.entry(word).or_default() += count);
+            for (word, count) in std::mem::take(counts).errors {
+                *errors.entry(word).or_default() += count;
+            }
         }
+        counts.expires_at = None;
+        counts.error_count = 0;
     }
 
     pub(crate) fn of(&self, command: usize) -> Summary {

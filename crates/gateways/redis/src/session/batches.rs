@@ -20,6 +20,7 @@ use super::rules::KeyGroup;
 use super::{SMALL_BYTES, Session};
 use crate::executor::batch::{Batch, CallKind, OpenBatch};
 use crate::executor::replies::{Replies, Response};
+use crate::time_slice::TimeSlice;
 
 /// The most commands of a batch in a quorum bucket.
 const QUORUM_COMMANDS_MAX: usize = 64;
@@ -30,7 +31,7 @@ const BATCHES_KEPT: usize = 16;
 
 /// The index of a batch in its pipeline.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct BatchId(u32);
+pub(crate) struct BatchId(u32);
 
 /// The request that follows a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -173,6 +174,11 @@ impl Batches {
     #[inline]
     pub(super) fn open_for(&self, group: KeyGroup) -> Option<&PendingBatch> {
         self.open.iter().filter_map(|id| self.all.get(id.0 as usize)).find(|batch| batch.group == group)
+    }
+
+    #[inline]
+    pub(super) fn is_lent(&mut self, id: BatchId) -> bool {
+        self.get(id).is_lent
     }
 
     /// The commands of a batch that was submitted.
@@ -330,41 +336,48 @@ impl Session {
         }
     }
 
-    /// Writes or takes the reply to the oldest command of a batch, if it has arrived.
+    /// Writes the reply to the oldest command of a batch, if it has arrived and needs no more than a copy.
     #[inline]
-    pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> NextReply {
+    pub(super) fn write_plain_of_batch(&mut self, id: BatchId) -> bool {
         let Batches { all, mailbox, .. } = &mut self.pipeline.batches;
         match all.get_mut(id.0 as usize) {
             Some(PendingBatch { is_lent: true, .. }) => {
-                let Some(returned) = try_take_returned(&self.pipeline.requests) else {
-                    return NextReply::Missing;
-                };
+                let Some(returned) = try_take_returned(&self.pipeline.requests) else { return false };
                 self.take_back_batches(returned);
             }
             Some(PendingBatch { answer: Some(Delivery::Posted(ticket)), .. }) => {
-                let Some(answer) = mailbox.try_take(ticket) else { return NextReply::Missing };
+                let Some(answer) = mailbox.try_take(ticket) else { return false };
                 self.receive(id, answer);
             }
             _ => {}
         }
         let batch = self.pipeline.batches.get(id);
-        let next = match batch.replies.get(batch.written) {
-            Some(reply) if reply.details.is_none() && reply.bytes.len() <= SMALL_BYTES => {
-                self.writer.counts.add_reply(reply.bytes, reply.lookups);
-                self.writer.out.extend_from_slice(reply.bytes);
-                NextReply::Written
-            }
-            Some(_) => {
-                NextReply::Taken(Box::new(batch.replies.take(batch.written).ok_or_else(Response::missing)))
-            }
-            None => {
-                let failure = if batch.is_divided { batch.failure.take() } else { batch.failure.clone() };
-                return failure.map_or(NextReply::Missing, |error| NextReply::Taken(Box::new(Err(error))));
-            }
+        let reply = batch.replies.get(batch.written);
+        let Some(reply) = reply.filter(|reply| reply.details.is_none() && reply.bytes.len() <= SMALL_BYTES)
+        else {
+            return false;
         };
+        self.writer.counts.add_reply(reply.bytes, reply.lookups);
+        self.writer.out.extend_from_slice(reply.bytes);
         let freed = batch.advance();
         self.pipeline.release(freed);
-        next
+        true
+    }
+
+    /// Writes or takes the reply to the oldest command of a batch, if it has arrived.
+    pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> NextReply {
+        if self.write_plain_of_batch(id) {
+            return NextReply::Written;
+        }
+        let batch = self.pipeline.batches.get(id);
+        if batch.written >= batch.replies.len() {
+            let failure = if batch.is_divided { batch.failure.take() } else { batch.failure.clone() };
+            return failure.map_or(NextReply::Missing, |error| NextReply::Taken(Box::new(Err(error))));
+        }
+        let taken = batch.replies.take(batch.written).ok_or_else(Response::missing);
+        let freed = batch.advance();
+        self.pipeline.release(freed);
+        NextReply::Taken(Box::new(taken))
     }
 
     /// Waits for the answer to the last attempt of a batch, or makes another attempt.
@@ -379,8 +392,21 @@ impl Session {
         if !self.pipeline.batches.get(id).is_lent {
             self.lend_again(id);
         }
+        self.await_return(id).await;
+    }
+
+    /// Waits until a batch has returned from its shard.
+    #[inline]
+    pub(crate) async fn await_return(&mut self, id: BatchId) {
         while self.pipeline.batches.get(id).is_lent {
-            match take_returned(&self.pipeline.requests).await {
+            if let Some(returned) = try_take_returned(&self.pipeline.requests) {
+                self.take_back_batches(returned);
+                continue;
+            }
+            let returned = take_returned(&self.pipeline.requests).await;
+            // The other connections have had their turn.
+            self.time_slice = TimeSlice::begin();
+            match returned {
                 Ok(returned) => self.take_back_batches(returned),
                 Err(error) => {
                     let batch = self.pipeline.batches.get(id);

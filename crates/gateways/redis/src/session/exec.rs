@@ -21,7 +21,7 @@ use super::{Session, View};
 use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
 use crate::reply::error_text;
-use crate::spec::flags::{MULTI_SHARD, PUBLISHES, READONLY, WRITE};
+use crate::spec::flags::{PUBLISHES, READONLY, WRITE};
 use crate::spec::{CommandGroup, keys, requests};
 
 /// The commands on all keys that the executor can run within a transaction.
@@ -197,18 +197,13 @@ impl Session {
         self.transaction.collected.take().expect("only commands on keys run while a transaction is collected")
     }
 
-    /// Begins the transaction of a shard, and decides whether the executor or the services run its steps.
+    /// Begins the transaction of a shard, which the executor runs unless a step belongs to another service.
     fn begin_collecting_steps<'c>(&mut self, steps: impl Iterator<Item = &'c Parsed> + Clone) {
         let needs_executor = steps.clone().any(uses_executor);
-        let counts_keys =
-            self.rules.counts_across_shards && steps.clone().all(|step| step.spec.facts.counts_keys);
-        let spares_values = (counts_keys || steps.clone().any(|step| step.spec.facts.uses_string_part))
-            && steps.clone().all(is_same_in_executor);
-        let needs_effects = steps.clone().any(|step| self.is_own_write(step.spec, &step.words))
-            && steps.clone().all(|step| step.spec.is_of_strings());
-        let prefers_executor = !needs_executor && (spares_values || needs_effects);
-        self.begin_collecting(needs_executor || prefers_executor);
-        self.transaction.reports_each_value = prefers_executor;
+        let has_only_strings =
+            self.rules.has_executor() && steps.clone().all(|step| step.spec.is_of_strings());
+        self.begin_collecting(needs_executor || has_only_strings);
+        self.transaction.reports_each_value = has_only_strings && !needs_executor;
     }
 
     fn end_collecting_steps(&mut self, watched: Watched) -> Transaction {
@@ -356,12 +351,6 @@ impl Session {
 /// Whether a step needs the executor. Then the string commands of its transaction go there too.
 fn uses_executor(Parsed { spec, words, .. }: &Parsed) -> bool {
     spec.service.is_none() && spec.name != "select" || spec.is_of_any_kind() || spec.has_executor_form(words)
-}
-
-/// Whether the executor can run a step, and a watch sees no difference. It would sort the keys of an `MSET`.
-fn is_same_in_executor(Parsed { spec, words, .. }: &Parsed) -> bool {
-    let writes_several = spec.has(WRITE) && spec.has(MULTI_SHARD) && keys(spec, words).count() > 1;
-    spec.is_of_strings() && !writes_several
 }
 
 fn is_search(Parsed { spec, words, .. }: &Parsed) -> bool {

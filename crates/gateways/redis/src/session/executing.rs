@@ -1,4 +1,4 @@
-//! Commands that the executor runs: scripts, those for collections, and in a strong bucket most of those for strings.
+//! Commands that the executor runs: scripts, those for collections, and in a strong bucket those for strings.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::pipeline::Source;
 use super::pushes::ScriptTrace;
 use super::rules::Place;
-use super::{Session, copy, login};
+use super::{SMALL_BYTES, Session, copy, login};
 use crate::commands::keyspace::{buckets_of_flushall, clear_buckets};
 use crate::executor;
 use crate::executor::batch::{Batch, CallKind};
@@ -241,7 +241,11 @@ impl Session {
         }
         self.writer.counts.add_reply(&reply, lookups);
         if self.has_room_to_copy(reply.len(), is_write) {
-            run_for(reply.len(), || self.writer.out.extend_from_slice(&reply));
+            if self.writer.out.is_empty() && reply.len() > SMALL_BYTES {
+                self.writer.out = run_for(reply.len(), || reply.into());
+            } else {
+                run_for(reply.len(), || self.writer.out.extend_from_slice(&reply));
+            }
             if let Some(unsent) = details.unsent {
                 self.unsent.push((self.bucket, *unsent));
             }

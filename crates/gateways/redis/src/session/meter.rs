@@ -90,7 +90,11 @@ impl Session {
         let Some(last) = commands.last() else { return };
         self.meter.command = Some(last.spec);
         let began = self.meter.last;
-        let took = self.meter.restart().saturating_duration_since(began);
+        let ended = self.meter.restart();
+        if !commands.iter().any(|command| command.is_answered) {
+            return;
+        }
+        let took = ended.saturating_duration_since(began);
         let share = took / commands.len() as u32;
         let is_slow = self.is_slow(took);
         let mut calls = 0;
@@ -108,24 +112,21 @@ impl Session {
         }
     }
 
-    /// Measures a command whose reply was pending. It joins the cohort, or begins the next one.
+    /// Measures a command whose reply was pending. It joins the cohort, or begins the next one. Returns its running time, if that is slow.
     #[inline(always)]
-    pub(super) fn measure_pending(
+    pub(super) fn count_pending(
         &mut self,
         cohort: &mut Option<Cohort>,
         spec: &'static Spec,
-        words: &[Bytes],
         began: Instant,
-    ) {
+    ) -> Option<Duration> {
         if cohort.as_ref().is_some_and(|cohort| cohort.spec.id != spec.id || cohort.began != began) {
             self.end_cohort(cohort);
         }
         cohort.get_or_insert_with(|| Cohort { spec, began, took: began.elapsed(), calls: 0 }).calls += 1;
         // The commands that only wait for a slow one would push it out of the log.
         let ran = std::mem::take(&mut self.meter.ran).max(BRIEF_TIME);
-        if self.is_slow(ran) {
-            self.log_slow(spec, words, ran);
-        }
+        self.is_slow(ran).then_some(ran)
     }
 
     pub(super) fn end_cohort(&mut self, cohort: &mut Option<Cohort>) {
@@ -153,15 +154,18 @@ impl Session {
         self.server.settings.is_slow(took) || self.server.settings.is_latency_event(took)
     }
 
-    fn log_slow(&self, spec: &Spec, words: &[Bytes], took: Duration) {
+    pub(super) fn log_slow(&self, spec: &Spec, words: &[Bytes], took: Duration) {
         self.server.log_if_slow((spec, words), took, &self.registration.client, || self.node.wall_ms());
     }
 
     /// Adds all counts to the statistics of the server.
     pub(crate) fn publish_counts(&mut self) {
         self.meter.tally.settle(&self.server.stats);
-        self.server.clients.reports().reply(&self.writer.counts, &self.registration.client.ends.peer);
-        self.server.stats.add(std::mem::take(&mut self.writer.counts));
+        let counts = &mut self.writer.counts;
+        if !counts.errors.is_empty() {
+            self.server.clients.reports().reply(counts, &self.registration.client.ends.peer);
+        }
+        self.server.stats.take(counts);
     }
 
     /// Updates the entry of this connection in CLIENT LIST.

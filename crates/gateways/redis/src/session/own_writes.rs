@@ -52,28 +52,25 @@ impl Session {
         self.has_noloop() && spec.has(WRITE | MAY_WRITE) && !keeps_entries(spec, words)
     }
 
-    /// Whether a command of the key-value service goes to the executor, because only that reports effects.
+    /// Whether a command of the key-value service in a quorum bucket goes to the executor, because only that reports effects.
     #[cold]
     pub(super) fn needs_effects(&self, command: &Parsed) -> bool {
         let Parsed { spec, words, .. } = command;
-        let may_choose = (spec.is_of_strings() || spec.is_of_any_kind())
-            && self.rules.has_executor()
-            && self.transaction.collected.is_none();
+        let may_choose = self.rules.has_executor() && self.transaction.collected.is_none();
         if !may_choose || !self.is_own_write(spec, words) || self.rules.place_of(keys(spec, words)).is_err() {
             return false;
         }
-        // In a quorum bucket, both have the same result only under the conditions for a batch.
+        // Both have the same result only under the conditions for a batch.
         let node = Internals::of(&self.node);
         let fits_batch = |key: &Bytes| {
             let has_one_copy = || self.node.preference_list(self.bucket, key).len() == 1;
             (node.gains_from_batch(self.bucket, key) || has_one_copy())
                 && !node.may_need_stand_ins(self.bucket, key)
         };
-        self.rules.has_pages
-            || command.is_small
-                && spec.facts.has_one_key
-                && self.choices.options == CallOptions::default()
-                && keys(spec, words).all(fits_batch)
+        command.is_small
+            && spec.facts.has_one_key
+            && self.choices.options == CallOptions::default()
+            && keys(spec, words).all(fits_batch)
     }
 
     /// Delays the messages about the keys of a command until [`Self::end_own_writes`].

@@ -287,14 +287,26 @@ impl Session {
     }
 
     /// Starts the pending requests together with those of other connections. All replies must be settled before the next command.
-    pub(crate) async fn start_requests(&mut self) {
+    ///
+    /// Returns `false` if [`Self::start_shared`] must follow.
+    #[inline]
+    pub(crate) fn start_requests(&mut self) -> bool {
         self.pipeline.usual_replies = self.pipeline.replies.len().min(limits::PIPELINE_IN_FLIGHT_MAX);
         self.submit_batches();
+        let is_alone = !self.pipeline.requests.may_share();
+        if is_alone {
+            self.pipeline.requests.run();
+        }
+        is_alone
+    }
+
+    pub(crate) async fn start_shared(&mut self) {
         self.pipeline.requests.run_shared().await;
     }
 
     /// Frees what the pending commands have held. The pipeline must be empty.
     pub(crate) fn end_pipeline(&mut self) {
+        self.recount();
         self.pipeline.requests.run();
         self.pipeline.requests.make_way();
         self.pipeline.in_flight.clear();
@@ -306,6 +318,49 @@ impl Session {
             self.pipeline.request_memory = RequestMemory::default();
             self.end_tracked_commands();
         }
+    }
+
+    /// Writes the first replies as far as they have arrived in their batches, and need no more than a copy.
+    #[inline]
+    pub(crate) fn settle_plain(&mut self) {
+        if !self.server.monitors.is_empty() || !self.server.tracking.is_empty() {
+            return;
+        }
+        let output_max = self.writer.out.len() + SMALL_BYTES;
+        let mut cohort = None;
+        while let Some(&PendingReply {
+            source: Source::Batch { id, index, .. },
+            spec,
+            began,
+            span: None,
+            fate: Fate::Ran,
+            is_hidden: false,
+            ..
+        }) = self.pipeline.replies.front()
+            && self.writer.out.len() <= output_max
+        {
+            let errors = self.writer.counts.error_count;
+            if !self.write_plain_of_batch(id) {
+                break;
+            }
+            self.pipeline.replies.pop_front();
+            if self.writer.counts.error_count > errors {
+                self.server.stats.fail(spec.id);
+            }
+            self.writer.counts.expires_at = None;
+            if let Some(ran) = self.count_pending(&mut cohort, spec, began) {
+                let batch = self.pipeline.batches.commands(id);
+                self.log_slow(spec, batch.words(index), ran);
+            }
+        }
+        self.end_cohort(&mut cohort);
+    }
+
+    /// The batch that the first reply waits for, if that is with its shard.
+    #[inline]
+    pub(crate) fn awaited_batch(&mut self) -> Option<BatchId> {
+        let Source::Batch { id, .. } = self.pipeline.replies.front()?.source else { return None };
+        self.pipeline.batches.is_lent(id).then_some(id)
     }
 
     /// Waits for some of the first replies, and writes them.
@@ -346,7 +401,9 @@ impl Session {
                     self.writer.counts.expires_at = expires_at;
                     self.complete_script(reply.spec, words, reply.is_tracked);
                 }
-                self.measure_pending(&mut cohort, reply.spec, words, reply.began);
+                if let Some(ran) = self.count_pending(&mut cohort, reply.spec, reply.began) {
+                    self.log_slow(reply.spec, words, ran);
+                }
             }
             if reply.is_hidden {
                 self.writer.out.truncate(before.written);

@@ -1,6 +1,6 @@
 //! Decides which handler runs a command, and whether it may start while earlier commands are pending.
 //!
-//! A shard runs the requests that a connection submits together in their order, so commands and transactions for a strong bucket rarely wait. A quorum
+//! In a strong bucket, the executor runs every command of the key-value service. A shard runs the requests that a connection submits together in their order, so commands and transactions for a strong bucket rarely wait. A quorum
 //! bucket gives requests no order, so a command waits for those on its keys, unless it joins their batch.
 //!
 //! Invariant: commands of a connection on one shard, or on one key of a quorum bucket, take effect in their order.
@@ -106,7 +106,8 @@ impl InFlight {
     }
 
     pub(super) fn clear(&mut self) {
-        if self.destination.take().is_some() {
+        self.destination = None;
+        if !self.keys.is_empty() {
             self.keys.clear();
             self.keys.shrink_to(KEYS_KEPT);
         }
@@ -147,8 +148,11 @@ impl Session {
                 None => {}
             }
         }
-        let is_alone = later.is_empty() && self.pipeline.is_empty();
-        let handler = self.usual_handler(command, is_alone);
+        let handler = match command.spec.service {
+            None => self.own_handler(command),
+            Some(_) if self.is_for_executor(command) => Handler::Executor,
+            Some(service) => Handler::Service(service),
+        };
         if self.transaction.collected.is_some() {
             return Ok(handler);
         }
@@ -180,55 +184,55 @@ impl Session {
         specs.find(|spec| self.server.pause.holds(spec)).map_or(Ok(()), |held| Err(Obstacle::Pause(held)))
     }
 
+    /// The handler of a command that no service has.
     #[inline(always)]
-    fn usual_handler(&self, command: &Parsed, is_alone: bool) -> Handler {
+    fn own_handler(&self, command: &Parsed) -> Handler {
         let spec = command.spec;
-        let Some(service) = spec.service else {
-            let is_collected = self.transaction.uses_executor
-                && !spec.needs_executor()
-                && !spec.has(PUBLISHES)
-                && spec.name != "select";
-            return if is_collected {
-                Handler::Executor
-            } else {
-                commands::handler(self, spec, &command.words)
-            };
-        };
-        let prefers_executor = command.is_hot
-            // A batch of one would take a fifth more instructions than a request to the service.
-            || !is_alone && self.joins_shard_batch(command)
-            || self.transaction.uses_executor && spec.is_of_strings()
-            || spec.is_of_any_kind() && self.expects_collection(spec)
-            || spec.has_executor_form(&command.words)
-                && (self.rules.has_executor() || self.rules.keeps_siblings)
-            || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none()
-            // A local read needs no leader, so it goes key by key.
-            || spec.facts.counts_keys
-                && self.rules.counts_across_shards
-                && self.transaction.collected.is_none()
-                && self.choices.options.read_acks != Some(1)
-            || self.has_noloop() && self.needs_effects(command);
-        if prefers_executor { Handler::Executor } else { Handler::Service(service) }
+        let is_collected = self.transaction.uses_executor
+            && !spec.needs_executor()
+            && !spec.has(PUBLISHES)
+            && spec.name != "select";
+        if is_collected { Handler::Executor } else { commands::handler(self, spec, &command.words) }
     }
 
-    /// Whether a string command travels in the batch for its shard. A large value needs less memory as a request to the key-value
-    /// service, and only that service has no limit for the reply to `MGET`, and keeps the order of the keys of an `MSET`.
+    /// Whether the executor runs a command of a service.
     #[inline(always)]
-    fn joins_shard_batch(&self, command: &Parsed) -> bool {
+    fn is_for_executor(&self, command: &Parsed) -> bool {
         let spec = command.spec;
-        self.rules.has_pages
-            && spec.is_of_strings()
-            && command.is_small
-            && (spec.facts.has_one_key || command.words.len() == 2)
-            && spec.facts.handler.is_some()
-            && self.transaction.collected.is_none()
+        if !spec.is_of_strings() {
+            false
+        } else if self.transaction.uses_executor {
+            true
+        } else if !self.rules.has_pages {
+            self.quorum_needs_executor(command)
+        } else {
+            // A transaction that does without the executor has steps of another service.
+            self.transaction.collected.is_none()
+                && (spec.facts.has_one_key || !self.may_go_key_by_key(command))
+        }
     }
 
-    /// Whether a command for keys of any type goes straight to the executor.
-    ///
-    /// In a quorum bucket, a request on the header of a key costs much less. So `EXPIRE` and its like try that first.
-    fn expects_collection(&self, spec: &Spec) -> bool {
-        self.rules.has_executor() && (self.rules.has_pages || spec.is_one_request() || spec.name == "restore")
+    /// Whether a read of keys in several shards may have to become one request for each key: as a local read, on the port for Redis
+    /// Cluster, or because its values are too large for one transaction.
+    fn may_go_key_by_key(&self, Parsed { spec, words, .. }: &Parsed) -> bool {
+        let only_counts = spec.facts.counts_keys
+            && self.rules.counts_across_shards
+            && self.choices.options.read_acks != Some(1);
+        spec.has_request_per_key()
+            && !spec.has(WRITE)
+            && !only_counts
+            && self.rules.shard_of(spec, words).is_err()
+    }
+
+    /// In a quorum bucket, a request on the header of a key costs much less than the executor. So `EXPIRE` and its like try that first.
+    #[inline(always)]
+    fn quorum_needs_executor(&self, command: &Parsed) -> bool {
+        let spec = command.spec;
+        let has_executor = self.rules.has_executor();
+        command.is_hot
+            || spec.is_of_any_kind() && has_executor && (spec.is_one_request() || spec.name == "restore")
+            || spec.has_executor_form(&command.words) && (has_executor || self.rules.keeps_siblings)
+            || self.has_noloop() && self.needs_effects(command)
     }
 
     /// Returns `None` if the command must wait for the pending replies.

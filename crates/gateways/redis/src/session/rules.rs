@@ -127,14 +127,6 @@ impl BucketRules {
         // An application answers the string commands for its bucket by itself, in any order.
         self.grouping.keeps_order() && (self.has_executor() || !spec.is_of_strings())
     }
-
-    /// Whether the executor can run a string command without the whole values, which the key-value service would load.
-    #[inline(always)]
-    pub(super) fn spares_values(&self, spec: &Spec, words: &[Bytes]) -> bool {
-        self.has_pages
-            && (spec.facts.uses_string_part
-                || spec.facts.counts_keys && self.grouping.group_of(keys(spec, words)).is_ok())
-    }
 }
 
 impl Grouping {

@@ -1,13 +1,30 @@
 //! What a shard offers to a batch: several commands in one request, each with an outcome of its own.
 
-use slipring_model::Error;
+use bytes::Bytes;
+use slipring_model::{Error, Position};
 
 use super::Keyspace;
+use crate::{Cells, Context};
 
 /// Runs the transactions of one batch, each on the changes of those before it.
 pub trait Transactor {
     /// Runs `work` on a new keyspace, and keeps all its changes or none. `work` may be called again, and then its last run counts.
     fn transact(&mut self, work: Work<'_>) -> Result<(), Setback>;
+
+    /// As [`Transactor::transact`], for a command that needs only the header of one key. Returns `false` if the command needs a
+    /// keyspace after all, as for a collection or an expired value. It has had no effect then, even if `work` was called.
+    ///
+    /// With `consumes`, its change works off stored data.
+    fn on_string(
+        &mut self,
+        name: &Bytes,
+        position: Position,
+        consumes: bool,
+        work: StringWork<'_>,
+    ) -> Result<bool, Setback>;
+
+    /// See [`Source::prefetch`](super::Source::prefetch).
+    fn prefetch(&self, positions: &[Position]);
 
     /// Counts the error of a command in the metrics of the node.
     fn count_rejection(&self, error: &Error);
@@ -15,6 +32,9 @@ pub trait Transactor {
 
 /// Runs some commands. Returns the bytes of all replies that the batch has so far.
 pub type Work<'w> = &'w mut dyn FnMut(&Keyspace<'_>) -> Result<usize, Error>;
+
+/// As [`Work`], for one command on a short string or an absent key.
+pub type StringWork<'w> = &'w mut dyn FnMut(&Context, &mut Cells<'_>) -> usize;
 
 /// Why a transaction has had no effect.
 pub enum Setback {

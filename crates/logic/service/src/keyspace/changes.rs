@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::{
     Entry, Header, HeaderRecord, Home, Intent, Keyspace, MemberChanges, PageId, State, UNCHECKED_STEPS, Wait,
-    name_of, own_record_name,
+    Waiter, name_of, own_record_name,
 };
 use crate::{Cell, Change, KeyEvent};
 
@@ -23,6 +23,8 @@ pub struct Outcome {
     pub events: Vec<KeyEvent>,
     /// The clients that wait.
     pub waits: Vec<Wait>,
+    /// The waiter whose further attempt this was.
+    pub retried: Option<Waiter>,
     /// Whether a key gets a new expiry.
     pub sets_expiry: bool,
     /// The latest deadline that was stored inside a value, such as the expiry of a field.
@@ -60,6 +62,8 @@ pub struct KeyChange {
     pub is_cleared: bool,
     /// Whether a command has deleted the key itself, and not only its last member.
     pub is_deleted: bool,
+    /// Whether a command has removed all its data, so that a waiter would find none.
+    pub is_emptied: bool,
     pub(super) intent: Intent,
 }
 
@@ -82,7 +86,6 @@ impl Keyspace<'_> {
         if changed_strings.is_empty() {
             return;
         }
-        changed_strings.sort_unstable_by_key(|number| keys.all.get(*number).map(|(key, _)| key));
         for number in changed_strings.drain(..) {
             if let Some((key, entry)) = keys.all.get_mut(number)
                 && entry.is_changed_string()
@@ -107,7 +110,10 @@ impl Keyspace<'_> {
         let State { mut keys, own_record, mut outcome, .. } = self.state.take();
         let mut open: SmallVec<[_; 16]> =
             keys.all.iter_mut().filter(|(_, entry)| entry.is_changed || entry.string.is_some()).collect();
-        open.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        // A watch of a strong bucket reports the keys in the order of their first use, as those of an `MSET`.
+        if self.merges {
+            open.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        }
         outcome.changes.reserve_exact(open.len());
         let mut expired = Vec::new();
         for (key, entry) in open {
@@ -163,6 +169,7 @@ impl Entry {
             cached_pages: Vec::new(),
             members: take(&mut self.members).finish(),
             edits: take(&mut self.edits),
+            is_emptied: take(&mut self.is_emptied) || self.is_cleared,
             is_cleared: take(&mut self.is_cleared),
             is_deleted: take(&mut self.is_deleted),
             intent: take(&mut self.intent),

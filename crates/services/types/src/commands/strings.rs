@@ -7,10 +7,13 @@ mod comparing;
 mod parts;
 
 use bytes::Bytes;
-use slipring_kv::{ComparingSet, Condition, KV, Kv, MultiSet, Request, Tally};
+use slipring_formats::resp::Digits;
+use slipring_kv::{ComparingSet, Condition, KV, Key, Kv, MultiSet, Request, Response, Tally};
 use slipring_service::keyspace::{KeyUse, Members};
 use slipring_service::redis_flags::*;
-use slipring_service::{Footprint, Kind, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service};
+use slipring_service::{
+    Cells, Change, Context, Footprint, Kind, RedisCall, RedisCommand, RedisReply, RedisRequest, Service,
+};
 
 use super::keys::{self, Describe};
 use super::open_key::OpenKey;
@@ -43,6 +46,8 @@ pub(super) struct KvCommand {
     first_key: usize,
     describe: Option<Describe>,
     special: Option<Special>,
+    /// Whether it reads or replaces the whole string at its only key.
+    is_on_whole_string: bool,
 }
 
 /// The commands with forms that no single request of the service can express.
@@ -69,7 +74,47 @@ impl KvCommand {
             "bitpos" => Some(Special::Part(Part::BitPosition)),
             _ => None,
         };
-        Some(Self { row, name_words, first_key, describe: keys::describer(name), special })
+        let is_on_whole_string = matches!(
+            name,
+            "get" | "getset" | "set" | "setex" | "psetex" | "setnx" | "incr" | "incrby" | "decr" | "decrby"
+        );
+        Some(Self {
+            row,
+            name_words,
+            first_key,
+            describe: keys::describer(name),
+            special,
+            is_on_whole_string,
+        })
+    }
+
+    /// Whether [`Self::run_on_string`] can run this form of the command.
+    #[inline]
+    pub(super) fn needs_only_string(&self, words: &[Bytes]) -> bool {
+        self.is_on_whole_string && (words.len() <= 3 || !needs_keyspace(self.row.name, words))
+    }
+
+    /// Runs the command on the cell of a string or an absent key in a strong bucket.
+    pub(super) fn run_on_string(
+        &self,
+        context: &Context,
+        cells: &mut Cells<'_>,
+        words: &[Bytes],
+        effects: &mut Effects,
+    ) -> RedisReply {
+        let [_, key, arguments @ ..] = words else { return RedisReply::Error(SYNTAX.into()) };
+        let RedisRequest { request, reply } =
+            match (self.row.run)(&RedisCall::new(key, arguments, &|| context.now_ms).with_strong(true)) {
+                Ok(parsed) => parsed,
+                Err(reply) => return reply,
+            };
+        let response = slipring_kv::execute(context, request, cells);
+        // No replica merges the sum, and a counter would take longer to read.
+        if let (Some(Change::Add(_)), Response::Integer(sum)) = (cells.change(), &response) {
+            cells.put(Bytes::copy_from_slice(&Digits::signed(*sum)), Key::expires_at(cells));
+        }
+        effects.count(KV.lookup(&response));
+        reply(response)
     }
 
     pub(super) fn run(&self, call: &mut Call<'_>, effects: &mut Effects) -> Done {
@@ -155,6 +200,7 @@ impl KvCommand {
         }
         let is_array = !self.has(ALL_SUCCEEDED | SUM);
         if is_array {
+            call.out.widen();
             call.out.array(requests.len());
         }
         let mut sum = 0;
@@ -255,11 +301,7 @@ impl KvCommand {
             keys.unload_string(loaded_before);
         }
         let is_failed_write = self.has(WRITE) && matches!(reply, RedisReply::Error(_));
-        match lookup.filter(|_| !is_generic_write && !is_failed_write) {
-            Some(Lookup::Found { expires_at }) => effects.count_hit(expires_at),
-            Some(Lookup::Missing) => effects.misses += 1,
-            None => {}
-        }
+        effects.count(lookup.filter(|_| !is_generic_write && !is_failed_write));
         Ok(reply)
     }
 }

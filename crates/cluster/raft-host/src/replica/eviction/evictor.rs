@@ -168,9 +168,7 @@ impl Evictor {
 
     /// Notes the uses and the changes of a finished proposal.
     pub(super) fn note(&mut self, proposed: &Proposed, upkeep: &mut Upkeep, now_ms: u64) {
-        for key in proposed.used.iter().flatten() {
-            self.uses.note(*key, now_ms);
-        }
+        self.note_uses(proposed.used.as_deref().unwrap_or_default(), now_ms);
         // Dead pages count against the limit, so they must go before the next decision.
         if !proposed.cleared.is_empty() {
             upkeep.tick();
@@ -188,6 +186,12 @@ impl Evictor {
             } else if change.has_deadline() || !self.policy.is_volatile() {
                 self.note_new_key(change.name);
             }
+        }
+    }
+
+    pub(super) fn note_uses(&mut self, keys: &[Position], now_ms: u64) {
+        for key in keys {
+            self.uses.note(*key, now_ms);
         }
     }
 

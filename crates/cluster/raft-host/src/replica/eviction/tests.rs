@@ -54,7 +54,8 @@ impl LeaderId {
             self.now_ms += 1;
             let context =
                 Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-            let mut proposal = Proposal::new(self.bucket.shard(), self.revision, context);
+            let mut workspace = slipring_replica::Workspace::default();
+            let mut proposal = Proposal::new(self.bucket.shard(), self.revision, context, &mut workspace);
             proposal.allow_changes(Room::Ample);
             if self.upkeep.is_due() {
                 self.upkeep

@@ -9,7 +9,7 @@ use fastrand::Rng;
 use slipring_model::{BucketId, BucketPolicy, Bug, Position, Room, record_name};
 use slipring_replica::transaction::Step;
 use slipring_replica::{Bucket, Fetching, Proposal, changes};
-use slipring_service::keyspace::{Home, PageCache};
+use slipring_service::keyspace::Home;
 use slipring_service::{Cell, Context, SavedRecord, Scope};
 use slipring_storage::{Engine, MemoryEngine};
 use slipring_types::{Client, Effects, Handler, Recount, recount};
@@ -27,7 +27,7 @@ struct LeaderId {
     engine: Arc<MemoryEngine>,
     bucket: Bucket,
     upkeep: Upkeep,
-    pages: PageCache,
+    workspace: slipring_replica::Workspace,
     census: Census,
     /// Otherwise it writes collections as a conversion or an old backup leaves them.
     has_objects: bool,
@@ -88,7 +88,7 @@ impl LeaderId {
             bucket: open(&engine),
             engine,
             upkeep: Upkeep::default(),
-            pages: PageCache::default(),
+            workspace: slipring_replica::Workspace::default(),
             census: Census { totals: Some((0, 0)), unmigrated: None },
             has_objects: false,
             room: Room::Ample,
@@ -102,14 +102,13 @@ impl LeaderId {
     fn restart(&mut self) {
         self.bucket = open(&self.engine);
         self.upkeep = Upkeep::default();
-        self.pages = PageCache::default();
+        self.workspace.forget_pages();
     }
 
     fn propose<R>(&mut self, has_upkeep: bool, work: impl FnOnce(&mut Proposal<'_>) -> R) -> R {
         let shard = self.bucket.shard();
         let context = Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal = Proposal::new(shard, self.revision, context);
-        proposal.use_pages(&mut self.pages, 0);
+        let mut proposal = Proposal::new(shard, self.revision, context, &mut self.workspace);
         proposal.allow_changes(self.room);
         proposal.allow_splices(0, 0);
         proposal.allow_detaching();

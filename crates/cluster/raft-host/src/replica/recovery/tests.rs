@@ -48,7 +48,8 @@ impl Crashed {
     /// Returns the next revision.
     fn commit(&self, index: u64, revision: u64) -> u64 {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal = Proposal::new(self.bucket.shard(), revision, context);
+        let mut workspace = slipring_replica::Workspace::default();
+        let mut proposal = Proposal::new(self.bucket.shard(), revision, context, &mut workspace);
         proposal.allow_changes(Room::Ample);
         proposal.allow_splices(0, 0);
         let parts = [(index as usize * 700, vec![index as u8].into())];

@@ -57,8 +57,11 @@ pub struct Contender {
 pub enum Obstacle {
     /// It must wait until a lock on one of these is released.
     Locked(SmallVec<[Target; 2]>),
-    /// It reads the stored records, and a transaction has changed the key in an entry that is not applied.
+    /// It needs a later proposal, because the last change of the key is too new: a transaction's entry is not applied, or the waiters
+    /// of the key are not woken.
     Unapplied,
+    /// It would empty a key whose data has woken a blocked client.
+    Awaited,
 }
 
 /// The locks of one shard.

@@ -7,6 +7,7 @@
 //! so a later leader with a slower clock cannot bring it back.
 
 mod across_shards;
+mod awaited;
 mod detached;
 mod entry;
 mod evict;
@@ -25,6 +26,7 @@ mod services;
 mod splitting;
 mod strings;
 mod upkeep;
+mod workspace;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -32,7 +34,7 @@ use std::ops::RangeInclusive;
 use bytes::{Bytes, BytesMut};
 use slipring_clients::Reservation;
 use slipring_model::{Actor, Error, Position, Room, Timestamp, record_name};
-use slipring_service::keyspace::{Home, PageCache, ShardRecord, Wait};
+use slipring_service::keyspace::{Home, PageCache, ShardRecord, Wait, Waiter};
 use slipring_service::{Cell, Change, Context, KeyEvent, Kind};
 use slipring_storage::Write;
 
@@ -45,10 +47,12 @@ use crate::bucket::transaction::{CellVisitor, Transaction, visit_cell};
 use crate::bucket::write_set::{Mark, WriteSet};
 use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecords, changes, decode};
 pub use across_shards::Divided;
+pub use awaited::AwaitedKeys;
 pub use evict::{Allowance, EvictableKey, KeySample};
 pub use migration::MigrationStep;
 pub use moves::ObjectMove;
 use open_keys::OpenKeys;
+pub use workspace::Workspace;
 
 /// The page cache has at least this size while a proposal runs.
 const PAGE_CACHE_BYTES_MIN: usize = 4 * 1024 * 1024;
@@ -65,7 +69,7 @@ pub struct Proposal<'b> {
     /// The revision before its first change.
     base_revision: u64,
     /// Its counter is the revision.
-    partition: Partition,
+    partition: &'b mut Partition,
     context: Context,
     /// The room of the other replicas. `None` if the proposal takes no changes.
     others: Option<Room>,
@@ -77,37 +81,38 @@ pub struct Proposal<'b> {
     is_divisible: bool,
     /// Present if the bucket has a size limit.
     allowance: Option<Allowance>,
-    writes: WriteSet,
+    writes: &'b mut WriteSet,
     /// Short values that commands have read share this buffer.
-    copies: BytesMut,
+    copies: &'b mut BytesMut,
     /// Present once a command has used a keyspace in a proposal that takes changes.
     open: Option<Box<OpenKeys>>,
-    pages: PageCache,
-    /// The place to which `pages` returns at the end.
-    pages_home: Option<&'b mut PageCache>,
+    pages: &'b mut PageCache,
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,
     may_detach: bool,
     /// While a split is prepared: the number of shards by which an object must stay with its key. Otherwise 1.
     object_shards: u8,
     /// The objects that may have lost their keys.
-    doubted_objects: BTreeSet<Bytes>,
+    doubted_objects: &'b mut BTreeSet<Bytes>,
     /// The most bytes of its before-images.
     image_bytes_max: usize,
     /// The headers that belong or have belonged to strings with pages.
-    paged_strings: BTreeSet<Bytes>,
+    paged_strings: &'b mut BTreeSet<Bytes>,
     /// The headers of the keys in which it has removed an expired cell, if they end with their last cell.
-    expiring: BTreeSet<Bytes>,
+    expiring: &'b mut BTreeSet<Bytes>,
     /// The encoded edits of collections, if the entry records them.
     edits: Option<Vec<u8>>,
     /// All results besides the changes.
-    made: Proposed,
+    made: &'b mut Proposed,
     bytes_read: usize,
     /// The memory of the request that runs, or that has run last.
     memory: Reservation<'b>,
     has_met_expired: bool,
+    has_used_keyspace: bool,
     /// Present on the leader of a bucket with several shards.
     locks: Option<&'b mut Locks>,
+    /// Present if blocked clients wait for keys, and the current request must not pass them.
+    awaited: Option<&'b dyn AwaitedKeys>,
     /// The current request, as the locks see it.
     contender: Contender,
     obstacle: Option<Obstacle>,
@@ -147,6 +152,8 @@ pub struct Proposed {
     deadline_ms: Option<u64>,
     /// The clients that wait for a change.
     pub waits: Vec<Wait>,
+    /// The waiters that have asked again.
+    pub retried: Vec<Waiter>,
     /// The result of each splice among the changes.
     pub spliced: SplicedRecords,
     /// Whether a request that was put off needs all entries applied.
@@ -166,6 +173,45 @@ pub struct TtlChange<'d> {
 }
 
 impl Proposed {
+    /// Whether no request has noted anything in it.
+    #[inline]
+    fn is_empty(&self) -> bool {
+        // The other fields are set only at the end.
+        let Self {
+            expired,
+            evicted,
+            used,
+            events,
+            cleared,
+            detached,
+            flushed_until,
+            deadline_ms,
+            waits,
+            retried,
+            needs_drain,
+            changes: _,
+            revision: _,
+            growth: _,
+            counted_growth: _,
+            spliced: _,
+            before_images: _,
+        } = self;
+        let lengths = [
+            expired.len(),
+            evicted.len(),
+            events.len(),
+            cleared.len(),
+            detached.len(),
+            waits.len(),
+            retried.len(),
+        ];
+        lengths.iter().all(|length| *length == 0)
+            && used.is_none()
+            && *flushed_until == 0
+            && deadline_ms.is_none()
+            && !needs_drain
+    }
+
     /// The changes that set, move or remove a deadline.
     pub fn ttl_changes(&self) -> impl Iterator<Item = TtlChange<'_>> {
         changes::each(&self.changes)
@@ -183,39 +229,60 @@ impl Proposed {
 impl<'b> Proposal<'b> {
     /// A proposal for reads alone, on the state with this revision. `context.random` is the seed of the requests' numbers.
     #[must_use]
-    pub fn new(bucket: &'b ShardState, revision: u64, context: Context) -> Self {
-        let mut pages = PageCache::default();
-        pages.limit(PAGE_CACHE_BYTES_MIN);
+    #[inline(always)]
+    pub fn new(
+        bucket: &'b ShardState,
+        revision: u64,
+        context: Context,
+        workspace: &'b mut Workspace,
+    ) -> Self {
+        let Workspace {
+            pages,
+            page_bytes_max,
+            writes,
+            partition,
+            copies,
+            made,
+            doubted_objects,
+            paged_strings,
+            expiring,
+        } = workspace;
+        assert!(writes.bytes() == 0, "the last proposal of a workspace has ended");
+        pages.limit(PAGE_CACHE_BYTES_MIN.max(*page_bytes_max));
+        partition.counter = revision;
+        partition.draws = context.random >> 1;
+        partition.has_dead_cells = false;
         Self {
             bucket,
             base: Base::stored(bucket),
             shard: Position::of_shard(0, 1),
             base_revision: revision,
             pages,
-            pages_home: None,
-            partition: Partition { counter: revision, draws: context.random >> 1, ..Partition::default() },
+            partition,
             context,
             others: None,
             purpose: Purpose::Write,
             is_blind: false,
             is_divisible: false,
             allowance: None,
-            made: Proposed::default(),
-            writes: WriteSet::for_log(),
-            copies: BytesMut::new(),
+            made,
+            writes,
+            copies,
             open: None,
             log_start: None,
             may_detach: false,
             object_shards: 1,
-            doubted_objects: BTreeSet::new(),
+            doubted_objects,
             image_bytes_max: 0,
-            paged_strings: BTreeSet::new(),
-            expiring: BTreeSet::new(),
+            paged_strings,
+            expiring,
             edits: None,
             bytes_read: 0,
             memory: bucket.reservation(),
             has_met_expired: false,
+            has_used_keyspace: false,
             locks: None,
+            awaited: None,
             contender: Contender::default(),
             obstacle: None,
             reaches_all_shards: false,
@@ -245,6 +312,7 @@ impl<'b> Proposal<'b> {
     }
 
     /// Makes it a proposal of writes. A majority of the replicas has this room.
+    #[inline]
     pub fn allow_changes(&mut self, others: Room) {
         self.writes.reserve(USUAL_CHANGES);
         self.partition.scratch.reserve(USUAL_RECORD_BYTES);
@@ -254,13 +322,6 @@ impl<'b> Proposal<'b> {
     /// Puts it on top of the entries in flight. Its revision must be that of the last one.
     pub fn follow_entries(&mut self, uncommitted: &'b mut Uncommitted) {
         self.base = Base::after(self.bucket, uncommitted);
-    }
-
-    /// Borrows the cache of earlier proposals, which must have become the entries before it.
-    pub fn use_pages(&mut self, home: &'b mut PageCache, bytes_max: usize) {
-        std::mem::swap(&mut self.pages, home);
-        self.pages.limit(bytes_max.max(PAGE_CACHE_BYTES_MIN));
-        self.pages_home = Some(home);
     }
 
     /// Whether it is a proposal of writes.
@@ -300,23 +361,27 @@ impl<'b> Proposal<'b> {
 
     /// The revision of the last change.
     #[must_use]
+    #[inline]
     pub fn revision(&self) -> u64 {
         self.partition.counter
     }
 
     /// Sets the purpose of the next request, which decides whether it may use a full disk.
+    #[inline]
     pub fn set_purpose(&mut self, purpose: Purpose) {
         self.purpose = purpose;
     }
 
     /// The bytes that the records of the shard gain so far.
     #[must_use]
+    #[inline]
     pub fn growth(&self) -> i64 {
         self.writes.mark().growth
     }
 
     /// The Unix time in milliseconds at which its requests run.
     #[must_use]
+    #[inline]
     pub fn now_ms(&self) -> u64 {
         self.context.now_ms
     }
@@ -338,14 +403,45 @@ impl<'b> Proposal<'b> {
 
     /// The bytes of the changes, and those of the records that were read.
     #[must_use]
+    #[inline]
     pub fn sizes(&self) -> (usize, usize) {
         let pages = self.open.as_ref().map_or(0, |open| open.pages.changed_bytes);
         (self.writes.bytes() + pages + self.edits.as_ref().map_or(0, Vec::len), self.bytes_read)
     }
 
     /// Whether a proposal for reads has met an expired value since the last call.
+    #[inline]
     pub fn take_met_expired(&mut self) -> bool {
         std::mem::take(&mut self.has_met_expired)
+    }
+
+    /// Ends a proposal for reads. Returns the positions that [`Proposal::track_uses`] has asked for.
+    ///
+    /// # Panics
+    /// It takes changes.
+    #[must_use]
+    #[inline]
+    pub fn finish_reads(&mut self) -> Option<Vec<Position>> {
+        assert!(
+            !self.takes_changes() && self.writes.bytes() == 0,
+            "a read that must change something waits for the writes"
+        );
+        self.pages.roll_back();
+        self.forget_names();
+        let used = self.made.used.take();
+        if !self.made.is_empty() {
+            *self.made = Proposed::default();
+        }
+        used
+    }
+
+    #[inline]
+    fn forget_names(&mut self) {
+        for names in [&mut self.doubted_objects, &mut self.paged_strings, &mut self.expiring] {
+            if !names.is_empty() {
+                names.clear();
+            }
+        }
     }
 
     /// Ends the proposal.
@@ -353,17 +449,15 @@ impl<'b> Proposal<'b> {
     pub fn finish(mut self) -> Proposed {
         self.release_orphans();
         let Mark { growth, counted_growth, .. } = self.writes.mark();
-        let mut changes = std::mem::take(&mut self.writes).into_bytes();
+        let mut changes = self.writes.take_bytes();
+        self.partition.trim_scratch();
         self.pages.roll_back();
         if let Some(mut open) = self.open.take() {
             let encoded =
-                entry::encode(changes, &mut open, &self.pages, self.stamp(), self.log_start.is_some());
+                entry::encode(changes, &mut open, self.pages, self.stamp(), self.log_start.is_some());
             changes = encoded.changes;
             self.made.spliced = encoded.spliced;
-            open.pages.note_logged(&mut self.pages);
-        }
-        if let Some(home) = self.pages_home.take() {
-            *home = std::mem::take(&mut self.pages);
+            open.pages.note_logged(self.pages);
         }
         self.made.before_images = self.before_images(&changes);
         if let Some(edits) = self.edits.take().filter(|edits| !edits.is_empty()) {
@@ -373,7 +467,8 @@ impl<'b> Proposal<'b> {
         if changes.capacity() > 2 * changes.len() {
             changes = changes.as_slice().to_vec();
         }
-        Proposed { revision: self.revision(), growth, counted_growth, changes, ..self.made }
+        self.forget_names();
+        Proposed { revision: self.revision(), growth, counted_growth, changes, ..std::mem::take(self.made) }
     }
 
     /// The revision of the last change of a key, if it has a record or a change in this proposal.
@@ -415,7 +510,7 @@ impl<'b> Proposal<'b> {
         let flushed_until = self.flushed_until(position);
         let mut was_flushed = false;
         let mut must_expire = false;
-        visit_cell(self.base, &self.writes, position, name, &mut |record, cell| {
+        visit_cell(self.base, self.writes, position, name, &mut |record, cell| {
             self.bytes_read += name.len() + record.map_or(0, <[u8]>::len);
             match cell.kind() {
                 Kind::String => {}
@@ -444,7 +539,7 @@ impl<'b> Proposal<'b> {
         } else if self.bucket.ends_with_last_cell() {
             self.expiring.insert(Bytes::copy_from_slice(record_name::split(name).0));
         }
-        visit_cell(self.base, &self.writes, position, name, visit)
+        visit_cell(self.base, self.writes, position, name, visit)
     }
 
     /// Whether this proposal itself changes a record.
@@ -478,7 +573,7 @@ impl<'b> Proposal<'b> {
         run: impl FnOnce(&mut Transaction<'_>) -> Result<R, Error>,
     ) -> Result<R, Error> {
         let mark = self.writes.mark();
-        let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
+        let mut transaction = Transaction::begin(self.base, self.partition, self.writes);
         let result = run(&mut transaction)?;
         if let Some(allowance) = &self.allowance {
             // One command may cross the limit. If several do that, they run again one by one, and the later ones are rejected.

@@ -197,7 +197,8 @@ fn check_proposals(requests: &[Request]) {
     for (turn, now_ms) in requests.chunk_by(|_, next| next.at == 1).zip((1..).map(|number| number * STEP_MS))
     {
         let context = Context { now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal = Proposal::new(bucket, revision, context);
+        let mut workspace = crate::Workspace::default();
+        let mut proposal = Proposal::new(bucket, revision, context, &mut workspace);
         proposal.allow_changes(Room::Ample);
         for Request { calls, footprint, tidies, .. } in turn {
             let step = |scope, run| Step { key: Bytes::from_static(KEY), scope, run };

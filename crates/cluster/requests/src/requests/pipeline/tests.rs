@@ -30,7 +30,10 @@ fn pipeline(sizes: &[usize]) -> Box<Pipeline> {
     let mut pipeline = Pipeline::with_capacity(0);
     for size in sizes {
         let operation = Typed::<Echo>::new(&Echo, "k".into(), "x".repeat(*size), None, None);
-        pipeline.push(ShardRequest::of(Box::new(operation)), Moment(0));
+        pipeline.push(
+            Item::Transaction(TransactionItem::single(slipring_model::Position(0), Box::new(operation))),
+            Moment(0),
+        );
     }
     pipeline
 }
@@ -42,7 +45,7 @@ fn sent(sizes: &[usize]) -> Box<Pipeline> {
 }
 
 fn outcomes(pipeline: &Pipeline, count: usize) -> Vec<Result<Vec<u8>, Error>> {
-    let outcome = |request: &ShardRequest| {
+    let outcome = |request: &Item| {
         let mut bytes = Vec::new();
         request.encode_response(&mut bytes).map(|()| bytes)
     };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use slipring_model::ErrorKind;
 use slipring_service::Context;
-use slipring_service::keyspace::{Header, Source, Work};
+use slipring_service::keyspace::{Header, Source, StringWork, Work};
 
 use super::*;
 use crate::executor::batch::{CallKind, OpenBatch};
@@ -64,6 +64,12 @@ impl Transactor for Shard {
         Ok(())
     }
 
+    fn on_string(&mut self, _: &Bytes, _: Position, _: bool, _: StringWork<'_>) -> Result<bool, Setback> {
+        Ok(false)
+    }
+
+    fn prefetch(&self, _: &[Position]) {}
+
     fn count_rejection(&self, _: &Error) {
         self.rejections.set(self.rejections.get() + 1);
     }
@@ -82,7 +88,11 @@ fn batch(commands: &[&str]) -> Batch {
 
 fn run(batch: &Batch, shard: &mut Shard, reply_bytes: usize, is_time_over: &dyn Fn() -> bool) -> Vec<String> {
     let mut replies = Replies::default();
-    in_shard(batch, BatchLimits { reply_bytes, is_time_over }, shard, &mut replies);
+    if let Err(error) = in_shard(batch, BatchLimits { reply_bytes, is_time_over }, shard, &mut replies) {
+        assert_eq!(batch.len(), 1, "{error}");
+        shard.count_rejection(&error);
+        replies.push_error(&error);
+    }
     replies.iter().map(|reply| String::from_utf8_lossy(reply.bytes).trim_end().to_owned()).collect()
 }
 

@@ -10,8 +10,8 @@ use slipring_service::keyspace::Wait;
 use slipring_service::ledger::{PROVISIONAL_REVISION_MIN, RecordChange, ShardWrites};
 
 use super::super::uncommitted::Base;
-use super::Proposal;
 use super::moves::{COPY_REVISIONS, ObjectMove};
+use super::{Proposal, Workspace};
 use crate::bucket::fetched::Fetched;
 use crate::bucket::{ShardState, changes};
 
@@ -31,10 +31,15 @@ pub struct Divided {
 impl<'b> Proposal<'b> {
     /// A proposal on fetched records. `context.random` must differ between transactions.
     #[must_use]
-    pub fn across_shards(bucket: &'b ShardState, fetched: &'b Fetched, context: Context) -> Self {
+    pub fn across_shards(
+        bucket: &'b ShardState,
+        fetched: &'b Fetched,
+        context: Context,
+        workspace: &'b mut Workspace,
+    ) -> Self {
         // New objects are named after the revision, so a random one keeps them apart from those of every shard and transaction.
         let revision = PROVISIONAL_REVISION_MIN + COPY_REVISIONS + context.random % PROVISIONAL_REVISION_MIN;
-        let mut proposal = Self::new(bucket, revision, context);
+        let mut proposal = Self::new(bucket, revision, context, workspace);
         proposal.base = Base::across_shards(bucket, fetched);
         proposal.allow_changes(Room::Ample);
         proposal

@@ -43,18 +43,25 @@ impl Proposal<'_> {
         run: impl FnOnce(&Keyspace<'_>) -> Result<(), Error>,
     ) -> Result<Outcome, Error> {
         self.context.random = self.partition.draw(Actor::OF_SHARDS);
+        self.has_used_keyspace = true;
         self.memory.resize(0)?;
         let context = self.context;
         // An earlier request may have failed, or its outcome was not taken.
         self.pages.roll_back();
-        let pages = RefCell::new(std::mem::take(&mut self.pages));
+        let pages = RefCell::new(std::mem::take(self.pages));
         let reader =
             Reader { proposal: RefCell::new(&mut *self), pages, shard, check_time, failure: OnceCell::new() };
         let keyspace = Keyspace::new(&reader, context, wants_events);
         let outcome = run(&keyspace).map(move |()| keyspace.finish());
         let Reader { pages, failure, .. } = reader;
-        self.pages = pages.into_inner();
+        *self.pages = pages.into_inner();
         outcome.and_then(|outcome| failure.into_inner().map_or(Ok(outcome), Err))
+    }
+
+    /// Whether [`Proposal::run_on_demand`] was called since the last call.
+    #[inline]
+    pub fn take_used_keyspace(&mut self) -> bool {
+        std::mem::take(&mut self.has_used_keyspace)
     }
 
     /// The names of the first keys with a value in a range, and the position of the rest.
@@ -143,7 +150,7 @@ impl Proposal<'_> {
                 let start = value.as_ptr().addr() - record.as_ptr().addr();
                 copy.slice(start..start + value.len())
             } else {
-                copy_value(&mut self.copies, value)
+                copy_value(self.copies, value)
             };
             if kind == Kind::PagedString {
                 self.paged_strings.insert(name.clone());

@@ -12,6 +12,7 @@ impl<'b> Proposal<'b> {
     }
 
     /// The locks of its shard, if the bucket has several.
+    #[inline]
     pub fn locks(&mut self) -> Option<&mut Locks> {
         self.locks.as_deref_mut()
     }
@@ -27,6 +28,12 @@ impl<'b> Proposal<'b> {
     #[inline]
     pub fn set_reaches_all_shards(&mut self, reaches_all_shards: bool) {
         self.reaches_all_shards = reaches_all_shards;
+    }
+
+    /// See [`Proposal::set_reaches_all_shards`].
+    #[must_use]
+    pub fn reaches_all_shards(&self) -> bool {
+        self.reaches_all_shards
     }
 
     /// The obstacle that the current request has met. It explains the error of that request.

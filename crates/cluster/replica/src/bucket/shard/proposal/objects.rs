@@ -78,7 +78,7 @@ impl Proposal<'_> {
     /// Looks at the current record of a name, even if it has expired.
     pub(super) fn peek<R>(&self, name: &[u8], look: impl Fn(&[u8]) -> Option<R>) -> Result<Option<R>, Error> {
         let mut found = None;
-        visit_cell(self.base, &self.writes, Position::of(name), name, &mut |record, _| {
+        visit_cell(self.base, self.writes, Position::of(name), name, &mut |record, _| {
             found = record.and_then(&look)
         })?;
         Ok(found)

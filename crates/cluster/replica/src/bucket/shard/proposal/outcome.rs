@@ -84,6 +84,11 @@ impl Proposal<'_> {
         if self.object_shards > 1 {
             self.check_claims(&outcome.changes)?;
         }
+        match (outcome.retried, self.awaited) {
+            (Some(waiter), _) => self.made.retried.push(waiter),
+            (None, Some(awaited)) => self.check_waiters(awaited, outcome)?,
+            (None, None) => {}
+        }
         // Planted bug: the entry of a script lacks the changes of its last key.
         if planted("HalfScript") && outcome.changes.len() > 2 {
             outcome.changes.pop();
@@ -112,7 +117,7 @@ impl Proposal<'_> {
         }
         let rewrites_before = open.rewrites.len();
         let pages_before = open.pages.len();
-        let mut cache = std::mem::take(&mut self.pages);
+        let mut cache = std::mem::take(self.pages);
         let pages = Vec::with_capacity(page_count);
         let edits = self.edits.as_ref().map(|_| Vec::new());
         let mut writer =
@@ -137,7 +142,7 @@ impl Proposal<'_> {
             open.rewrites.truncate(rewrites_before);
             open.pages.truncate(&mut cache, pages_before);
         }
-        self.pages = cache;
+        *self.pages = cache;
         stored
     }
 }

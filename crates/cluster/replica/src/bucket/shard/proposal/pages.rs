@@ -153,7 +153,7 @@ impl Proposal<'_> {
         number: u64,
     ) -> Result<(Option<Bytes>, PageRecord), Error> {
         let name = page_name(header, number);
-        let (value, record) = load(self.base, &self.writes, Position::of(&name), &name)?;
+        let (value, record) = load(self.base, self.writes, Position::of(&name), &name)?;
         self.bytes_read += name.len() + record.bytes;
         Ok((value, record))
     }
@@ -175,7 +175,7 @@ impl Proposal<'_> {
         self.pages.roll_back();
         let ChangedPages { pages, changed_bytes } = &mut open.pages;
         for page in pages.iter_mut().filter(|page| page.key == key && page.changed_at.is_some()) {
-            let record = page.record(&self.pages, stamp).map(|record| record.to_vec());
+            let record = page.record(self.pages, stamp).map(|record| record.to_vec());
             // The growth is already counted.
             let difference = Difference { was: page.was, ..page.difference(record.is_some()) };
             self.writes.add_record(page.position, &page.name, &difference, record.as_deref());

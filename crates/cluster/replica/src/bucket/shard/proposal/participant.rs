@@ -146,7 +146,7 @@ impl Proposal<'_> {
     pub fn check_writes(&mut self, writes: &ShardWrites) -> Result<u64, Error> {
         let purpose = Purpose::consume_if(writes.consumes);
         let growth = self.growth();
-        let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
+        let mut transaction = Transaction::begin(self.base, self.partition, self.writes);
         write_all(&mut transaction, writes)?;
         transaction.partition.has_dead_cells = false;
         if let Some(allowance) = &self.allowance {
@@ -188,7 +188,7 @@ impl Proposal<'_> {
         }
         let mark = self.writes.mark();
         let base = self.revision();
-        let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
+        let mut transaction = Transaction::begin(self.base, self.partition, self.writes);
         write_all(&mut transaction, writes)?;
         transaction.keep();
         drop(transaction);

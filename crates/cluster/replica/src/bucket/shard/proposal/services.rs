@@ -6,19 +6,25 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use slipring_model::{Actor, Error, ErrorKind, Position, record_name};
-use slipring_service::{Cells, Context, Found, Kind, PlainCell, Queried, Query, Rules, Scope, Search};
+use slipring_service::keyspace::ShardRecord;
+use slipring_service::{
+    Cells, Change, Context, Found, Kind, PlainCell, Queried, Query, Rules, Scope, Search, is_queue,
+};
 use slipring_tasks::DiskSeries;
 
 use super::{ADDRESS, Proposal};
 use crate::bucket::decode;
 use crate::bucket::records::indexes::Order;
+use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::partition::Edit;
-use crate::bucket::transaction::Step;
 use crate::bucket::transaction::records::{Records, Touched, cells_of};
 use crate::bucket::transaction::steps::StepState;
+use crate::bucket::transaction::{Step, visit_cell};
 
 /// The most bytes of records that one transaction reads. One of the largest values can replace another.
 const READ_BYTES_MAX: usize = 160 * 1024 * 1024;
+/// A request on a longer record, or with a longer value, must count its memory.
+const SHORT_RECORD_BYTES_MAX: usize = 32 * 1024;
 /// A search reads at most so many pieces of a key for one proposal.
 const SEARCH_PIECES_MAX: usize = 16;
 
@@ -59,6 +65,72 @@ impl Proposal<'_> {
             self.note_replacement(name, surplus, mark);
         }
         Ok(())
+    }
+
+    /// As [`Proposal::run_one`] without a copy of the record, if the key is absent or a short string that has not expired.
+    ///
+    /// Returns `false`, without any effect, for all other keys, and for a change that only the general path can make. `run` must not
+    /// use the bucket.
+    ///
+    /// # Errors
+    /// As [`Proposal::run_one`].
+    pub fn run_on_string(
+        &mut self,
+        position: Position,
+        name: &Bytes,
+        run: &mut dyn FnMut(&Context, &mut Cells<'_>) -> Result<(), Error>,
+    ) -> Result<bool, Error> {
+        if !self.shard.contains(&position) || self.flushed_until(position) > 0 {
+            return Ok(false);
+        }
+        self.check_key(position)?;
+        let (now_ms, stamp, revision) = (self.context.now_ms, self.stamp(), self.revision());
+        let is_live = |expires_at: Option<u64>| expires_at.is_none_or(|at| at > now_ms);
+        let mut result = Ok(false);
+        let mut difference = None;
+        visit_cell(self.base, self.writes, position, name, &mut |record, cell| {
+            let bytes = record.map_or(0, <[u8]>::len);
+            let is_plain = cell.kind() == Kind::String && cell.cleared().is_none();
+            if !is_plain || bytes > SHORT_RECORD_BYTES_MAX || !is_live(cell.first_end()) {
+                return;
+            }
+            self.bytes_read += name.len() + bytes;
+            let mut cells = Cells::new(cell, now_ms).before(self.partition.next_dot(Actor::OF_SHARDS));
+            if let Err(error) = run(&self.context, &mut cells) {
+                return result = Err(error);
+            }
+            let Some(change) = cells.header_change() else { return result = Ok(true) };
+            // A deletion, and a value that looks like a queue, need more than the plain record of a string.
+            let Change::Put { value, expires_at, .. } = change else { return };
+            if self.others.is_none()
+                || value.len() > SHORT_RECORD_BYTES_MAX
+                || !is_live(*expires_at)
+                || is_queue(value)
+            {
+                return;
+            }
+            let next = ShardRecord {
+                revision: revision + 1,
+                stamp,
+                expires_at: *expires_at,
+                value,
+                ..ShardRecord::default()
+            };
+            self.partition.scratch.clear();
+            next.encode(&mut self.partition.scratch);
+            difference = Some(Difference::to_value(record, Counts::without_digest(cell), *expires_at));
+            result = Ok(true);
+        })?;
+        if let Some(difference) = difference {
+            self.transact(|transaction| {
+                transaction.partition.counter += 1;
+                transaction.put_scratch(position, name, &difference)
+            })?;
+        }
+        if result == Ok(true) {
+            self.note_use(position, name);
+        }
+        result
     }
 
     /// Runs the requests of a transaction in order. The changes of a group of them count only if each has made some.

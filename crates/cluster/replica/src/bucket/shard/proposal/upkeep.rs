@@ -39,7 +39,7 @@ impl Proposal<'_> {
         }
         // The cells that this proposal removes are still stored.
         let records_max = self.writes.records().count() + SCAN_PIECE_RECORDS;
-        for name in std::mem::take(&mut self.expiring) {
+        for name in std::mem::take(self.expiring) {
             let position = Position::of(&name);
             let record = self.load(position, &name)?;
             let header = decode(record.as_deref())?;

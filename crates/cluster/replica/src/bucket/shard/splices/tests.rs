@@ -54,7 +54,8 @@ impl Leader {
     /// Makes an entry, and checks the totals of the shard.
     fn propose(&mut self, may_splice: bool, requests: impl FnOnce(&mut Proposal<'_>)) {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal = Proposal::new(&self.bucket, self.revision, context);
+        let mut workspace = crate::Workspace::default();
+        let mut proposal = Proposal::new(&self.bucket, self.revision, context, &mut workspace);
         proposal.allow_changes(Room::Ample);
         if may_splice {
             proposal.allow_splices(0, usize::MAX);

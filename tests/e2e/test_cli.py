@@ -126,7 +126,7 @@ def test_nodes_have_names(tmp_path):
     first.environment = {"NODE_NAME": "anna"}
     first.start()
     flags = ["--name", "berta", "--data", tmp_path / "data", "--ready-file", ready, "--http-port", "0", "--peer-port", "0"]
-    command = [BINARY, "join", first.peer, "-q", *flags]
+    command = [BINARY, "join", first.peer, "-q", "--redis-cluster-port", "0", *flags]
     joined = subprocess.Popen(command, env={**os.environ, "PORT": str(port)}, stdout=subprocess.DEVNULL)
     try:
         wait_until("the second node serves", ready.exists)

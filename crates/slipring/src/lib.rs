@@ -61,7 +61,6 @@ pub use slipring_core::{
 /// Flags, variables and the configuration file override the settings that `program` makes. Call this first in `main`, without
 /// a runtime: it starts its own threads and its own log. Needs the feature `server`.
 #[cfg(feature = "server")]
-#[must_use]
 pub fn main_with(program: impl FnOnce(Builder) -> Builder + 'static) -> std::process::ExitCode {
     slipring_server::main(Box::new(program))
 }

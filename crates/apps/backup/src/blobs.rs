@@ -219,9 +219,7 @@ pub(crate) fn save_settings(
     bucket: BucketId,
 ) -> Result<Option<FileName>, Error> {
     let settings = present_settings(session, bucket)?;
-    (!settings.is_empty())
-        .then(|| files.write(&postcard::to_stdvec(&settings).expect("plain data")))
-        .transpose()
+    (!settings.is_empty()).then(|| files.write(&postcard::to_vec(&settings).expect("plain data"))).transpose()
 }
 
 fn present_settings(session: &mut Session<'_>, bucket: BucketId) -> Result<BucketSettings, Error> {

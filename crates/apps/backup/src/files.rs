@@ -145,13 +145,13 @@ impl<'f> Files<'f> {
 
 impl Writer {
     pub(crate) fn add(&mut self, files: Files<'_>, item: &impl Serialize) -> Result<(), Error> {
-        postcard::to_io(item, &mut self.content).expect("items are plain data");
+        postcard::to_extend(item, &mut self.content).expect("items are plain data");
         if self.content.len() >= files.file_bytes { self.flush(files) } else { Ok(()) }
     }
 
     /// As [`Self::add`], for a caller that writes the files. Returns the content of a file once that is full.
     pub(crate) fn buffer(&mut self, files: Files<'_>, item: &impl Serialize) -> Option<Vec<u8>> {
-        postcard::to_io(item, &mut self.content).expect("items are plain data");
+        postcard::to_extend(item, &mut self.content).expect("items are plain data");
         if self.content.len() >= files.file_bytes { self.take_content() } else { None }
     }
 

@@ -114,7 +114,7 @@ fn log(file: &FileName) -> Log {
 }
 
 fn encoded(items: &[impl serde::Serialize]) -> Vec<u8> {
-    items.iter().flat_map(|item| postcard::to_stdvec(item).expect("plain data")).collect()
+    items.iter().flat_map(|item| postcard::to_vec(item).expect("plain data")).collect()
 }
 
 fn example_manifest() -> Vec<u8> {

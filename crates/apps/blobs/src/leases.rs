@@ -29,7 +29,7 @@ struct Lease {
 pub(crate) async fn run(host: Arc<BlobHost>) {
     let holder = Id(host.node.random());
     let mut leases = BTreeMap::<BucketId, Lease>::new();
-    for sequence in 0_u64.. {
+    for sequence in 0..=u64::MAX {
         sleep(TICK).await;
         let buckets = host.buckets().into_iter();
         leases = buckets.map(|(bucket, _)| (bucket, leases.remove(&bucket).unwrap_or_default())).collect();

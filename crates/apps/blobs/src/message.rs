@@ -47,7 +47,7 @@ pub(crate) enum Purpose {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(message).expect("messages are plain data").into()
+    postcard::to_vec(message).expect("messages are plain data").into()
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {

@@ -31,7 +31,7 @@ const STEPS_MAX: usize = 64;
 pub(crate) async fn run(host: Arc<BlobHost>) {
     // No pin could arrive while a catalog had no leader, so each outage begins a new grace period.
     let mut available_since = BTreeMap::<BucketId, Instant>::new();
-    for tick in 1_u64.. {
+    for tick in 1..=u64::MAX {
         tokio::time::sleep(TICK).await;
         let led = host.led();
         available_since.retain(|bucket, _| led.iter().any(|(id, _)| id == bucket));

@@ -27,7 +27,7 @@ pub(crate) struct Invitation {
 
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = postcard::to_stdvec(self).map_err(|_| fmt::Error)?;
+        let mut bytes = postcard::to_vec(self).map_err(|_| fmt::Error)?;
         bytes.extend(sha256(&bytes).into_iter().take(CHECKSUM_BYTES));
         write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }

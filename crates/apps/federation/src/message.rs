@@ -151,7 +151,7 @@ pub(crate) fn unexpected() -> Error {
 fn encode(message: &impl Serialize, is_frequent: bool) -> Bytes {
     let mut bytes = vec![if is_frequent { POSTCARD } else { JSON }];
     let is_written = match is_frequent {
-        true => postcard::to_io(message, &mut bytes).is_ok(),
+        true => postcard::to_extend(message, &mut bytes).is_ok(),
         false => serde_json::to_writer(&mut bytes, message).is_ok(),
     };
     assert!(is_written, "messages are plain data");

@@ -44,7 +44,7 @@ async fn step(State(node): State<Node>, headers: HeaderMap, body: Bytes) -> Resu
             let now_ms = node.wall_ms();
             let (page, forbidden_keys) = Internals::of(&node).export_page(bucket, from).await?;
             let page = Page { records: page.records, next: page.next, forbidden_keys, now_ms };
-            Ok(postcard::to_stdvec(&page).expect("a page is plain data").into())
+            Ok(postcard::to_vec(&page).expect("a page is plain data").into())
         }
         NodeRequest::Write(Native { key, content }) => {
             let target = Target::new(&node, bucket, key);

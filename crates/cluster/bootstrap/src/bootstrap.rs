@@ -324,7 +324,7 @@ impl Bootstrap {
         let layout = layout
             .with_databases(self.wanted.databases)
             .map_err(|refused| StartError::Settings(refused.to_string()))?;
-        let gossip = Some(&founding.key).filter(|_| self.secret.is_none()).cloned();
+        let gossip = self.secret.is_none().then(|| founding.key.clone());
         let (layout, seal) = match self.first_trust(founding)? {
             Some(trust) => (layout.trusting(trust), Some(founding.seal.clone())),
             None => (layout, None),

@@ -197,7 +197,6 @@ impl Internals<'_> {
     }
 
     /// Opens a link to the peer port of a node of another cluster.
-    #[must_use]
     pub fn open_link(self, address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {
         self.node.running.local.peering.transport().open_link(address)
     }

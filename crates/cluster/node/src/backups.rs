@@ -379,5 +379,5 @@ pub(crate) fn check_administrator() -> Result<(), Error> {
 }
 
 fn encode(answer: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(answer).expect("answers are plain data").into()
+    postcard::to_vec(answer).expect("answers are plain data").into()
 }

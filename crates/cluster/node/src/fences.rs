@@ -240,7 +240,7 @@ impl Fencer {
     }
 
     async fn ask(&self, member: NodeId, question: &Question) -> Result<u64, Error> {
-        let data: Bytes = postcard::to_stdvec(question).expect("a question is plain data").into();
+        let data: Bytes = postcard::to_vec(question).expect("a question is plain data").into();
         // A hung disk must not keep this node from knowing its own layout.
         if member == self.node.id() {
             return self.answer_question(&data).await;
@@ -392,7 +392,7 @@ impl Application for Fencer {
     fn answer(self: Arc<Self>, _: Bytes, data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
             let epoch = self.answer_question(&data).await?;
-            Ok(postcard::to_stdvec(&epoch).expect("a number is plain data").into())
+            Ok(postcard::to_vec(&epoch).expect("a number is plain data").into())
         })
     }
 }

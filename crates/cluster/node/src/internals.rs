@@ -48,7 +48,6 @@ impl<'n> Internals<'n> {
     }
 
     /// The obstacles for which the reconciler waits, as this node sees them.
-    #[must_use]
     pub fn waits(self) -> BoxFuture<'n, Vec<Wait>> {
         let running = &self.node.running;
         Box::pin(async move { running.decide(&running.local.view()).await.waits })

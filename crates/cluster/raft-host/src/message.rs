@@ -333,5 +333,5 @@ impl fmt::Display for ShardId {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("messages are plain data").into()
+    postcard::to_vec(value).expect("messages are plain data").into()
 }

@@ -73,7 +73,7 @@ impl Outbox {
         envelope.has_outcomes |= has_outcomes;
         if let Content::Shared { messages, count } = &mut envelope.content {
             messages
-                .push_with(|bytes| postcard::to_io(&message, bytes).map(drop))
+                .push_with(|bytes| postcard::to_extend(&message, bytes))
                 .expect("messages are plain data");
             *count += 1;
         }

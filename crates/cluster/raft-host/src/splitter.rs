@@ -70,7 +70,7 @@ pub(crate) fn gauge(shard: &Shard) -> Result<Gauge, Error> {
     let local = &shard.host.local;
     let own = shard.own().filter(|_| shard.queues.lock().is_led_by(local.me)).ok_or_else(no_leader)?;
     Ok(Gauge {
-        bytes: Some(own.bytes).filter(|_| !shard.is_uncounted.load(Ordering::Relaxed)),
+        bytes: (!shard.is_uncounted.load(Ordering::Relaxed)).then_some(own.bytes),
         rate: shard.load.steady_rate(local.now()),
         is_busy: shard.load.gains_from_split(local.now()),
         is_in_backup: shard.holds.lock().is_in_backup(local.now()),

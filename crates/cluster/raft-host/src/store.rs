@@ -113,7 +113,7 @@ pub(crate) struct Store {
 pub(crate) struct Batch {
     store: Store,
     /// Each record is a part of `bytes`.
-    records: SmallVec<[(u64, &'static [u8], Option<Range<usize>>); 2]>,
+    records: SmallVec<(u64, &'static [u8], Option<Range<usize>>), 2>,
     bytes: Vec<u8>,
 }
 
@@ -244,7 +244,7 @@ impl Batch {
         self.records.extend(indices.map(|index| (index, &[][..], None)));
     }
 
-    pub(crate) fn writes(&self) -> SmallVec<[Write<'_>; 4]> {
+    pub(crate) fn writes(&self) -> SmallVec<Write<'_>, 4> {
         self.iter().collect()
     }
 
@@ -276,7 +276,7 @@ impl Batch {
         let start = self.bytes.len();
         self.bytes.reserve(bytes);
         self.bytes.push(VERSION);
-        postcard::to_io(value, &mut self.bytes).expect("a log has plain data");
+        postcard::to_extend(value, &mut self.bytes).expect("a log has plain data");
         self.records.push((index, key, Some(start..self.bytes.len())));
     }
 }

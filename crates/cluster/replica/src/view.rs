@@ -52,7 +52,7 @@ pub struct BucketView {
 #[derive(PartialEq, Eq)]
 pub struct Place {
     /// The replicas, in preference order. During a move, these are the current replicas.
-    pub replicas: SmallVec<[NodeId; 3]>,
+    pub replicas: SmallVec<NodeId, 3>,
     /// Partitions of a bucket have the same number here if they have the same current replicas, in any order.
     pub replica_set: usize,
     /// This node's assignment, if it is a current or a next replica. A strong bucket has none: only its log changes a copy.
@@ -77,7 +77,7 @@ pub struct Place {
 #[derive(PartialEq, Eq)]
 pub struct NextPlace {
     /// The next replicas, in preference order.
-    pub replicas: SmallVec<[NodeId; 3]>,
+    pub replicas: SmallVec<NodeId, 3>,
     /// The quorums of the next replicas.
     pub quorum: Quorum,
 }
@@ -266,7 +266,7 @@ impl Place {
     }
 
     fn quorums(&self, wish: Option<u8>, policy: impl Fn(&Quorum) -> u8) -> Quorums {
-        let set = |members: &SmallVec<[NodeId; 3]>, quorum: &Quorum| QuorumSet {
+        let set = |members: &SmallVec<NodeId, 3>, quorum: &Quorum| QuorumSet {
             members: members.clone(),
             // A wish larger than the set can never be met. Accepting fewer acknowledgements would give a false answer.
             needed: wish.map_or(policy(quorum), |asked| asked.max(1)),
@@ -296,7 +296,7 @@ fn stand_ins(layout: &Layout, bucket: &Bucket, places: &Places) -> Box<[NodeId]>
 }
 
 fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
-    let nodes = |replicas: &[Replica]| -> SmallVec<[NodeId; 3]> {
+    let nodes = |replicas: &[Replica]| -> SmallVec<NodeId, 3> {
         replicas.iter().map(|replica| replica.node).collect()
     };
     // A late write of an earlier attempt could undo a newer one.

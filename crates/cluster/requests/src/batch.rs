@@ -4,7 +4,7 @@
 
 use slipring_model::Position;
 use slipring_peering::traces::Trace;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::batching::list::List;
 use crate::operation::Operation;
@@ -15,7 +15,7 @@ use crate::tenures::BatchTenures;
 pub(crate) struct Batch {
     pub(crate) params: RequestParams,
     /// The positions of all requests, also of those that have left.
-    pub(crate) positions: SmallVec<[Position; 4]>,
+    pub(crate) positions: SmallVec<Position, 4>,
     pub(crate) operations: Box<dyn List>,
     /// One for each position, once this node may coordinate the writes.
     pub(crate) tenures: BatchTenures,
@@ -31,7 +31,7 @@ impl Batch {
     pub(crate) fn new(params: RequestParams, position: Position, operations: Box<dyn List>) -> Self {
         Self {
             params,
-            positions: smallvec![position],
+            positions: SmallVec::from([position]),
             operations,
             tenures: BatchTenures::new(),
             is_shared: false,

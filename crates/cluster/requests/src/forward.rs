@@ -26,7 +26,7 @@ impl Requests {
         let params = batch.params;
         let now = self.local.now();
         let Some(deadline) = params.deadline_for(&self.local.peering, to, now) else {
-            return self.forward_when_timed(batch, to, Nodes::from_slice(tried));
+            return self.forward_when_timed(batch, to, Nodes::from(tried));
         };
         let deadline_ms = params.time_left_ms(now);
         let request = if batch.is_shared {
@@ -56,7 +56,7 @@ impl Requests {
         };
         let count = batch.len();
         let trace = batch.trace.as_ref().map(|trace| trace.context());
-        let mut forward = Box::new(Forward { batch, to, tried: Nodes::from_slice(tried) });
+        let mut forward = Box::new(Forward { batch, to, tried: Nodes::from(tried) });
         forward.tried.push(to);
         let id = self.in_flight.insert(count, Entry::Forward(forward), params.deadline);
         self.metrics.forwarded.inc_by(count as u64);

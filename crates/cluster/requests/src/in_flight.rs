@@ -13,7 +13,7 @@ use crate::batch::Batch;
 use crate::tenures::BatchTenures;
 
 /// A short list of nodes.
-pub(crate) type Nodes = SmallVec<[NodeId; 3]>;
+pub(crate) type Nodes = SmallVec<NodeId, 3>;
 
 /// The digest of a cell. `None` if the replica has never seen the key.
 pub(crate) type CellDigest = Option<u64>;

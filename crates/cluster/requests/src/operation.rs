@@ -61,7 +61,7 @@ impl<R: Send + 'static> Recipient<R> for Channel<R> {
 }
 
 /// The requests of a transaction.
-pub(crate) type Steps = smallvec::SmallVec<[Box<dyn Operation>; 1]>;
+pub(crate) type Steps = smallvec::SmallVec<Box<dyn Operation>, 1>;
 
 /// One request, or a transaction of several.
 pub(crate) trait Operation: Any + Send + Sync {

@@ -135,7 +135,7 @@ pub fn end_if_hollow(
         let target = Target::of(&view, bucket, Position::of(&name))?;
         let (client, answer) = oneshot::channel();
         let step = Typed::new(&HollowKeys, name, (), Some(Client::Here(client)), None);
-        run_here(requests, target, QuorumTransaction::new(Steps::from_buf([Box::new(step)]), false, None))?;
+        run_here(requests, target, QuorumTransaction::new(Steps::inline([Box::new(step)]), false, None))?;
         Call::Pending(Pending::new(answer)).await
     })
 }
@@ -178,7 +178,7 @@ pub fn reconcile(
         let uses = Uses::to_reconcile(name.clone(), clock_lead_ms);
         let (client, answer) = oneshot::channel();
         let step = Typed::new(&Reconciliation, name, (), Some(Client::Here(client)), None);
-        let mut transaction = QuorumTransaction::new(Steps::from_buf([Box::new(step)]), false, None);
+        let mut transaction = QuorumTransaction::new(Steps::inline([Box::new(step)]), false, None);
         transaction.on_demand = Some(OnDemand { uses, indexer: |_, _, _| Ok(()), rules });
         run_here(requests, target, transaction)?;
         Call::Pending(Pending::new(answer)).await
@@ -235,7 +235,7 @@ fn start(
         run_here(
             requests,
             target,
-            QuorumTransaction::new(Steps::from_buf([Box::new(operation)]), false, None),
+            QuorumTransaction::new(Steps::inline([Box::new(operation)]), false, None),
         )?;
     }
     Ok(Call::Pending(Pending::new(answer)))

@@ -40,7 +40,7 @@ pub(crate) fn start(
 ) {
     let own = Arc::clone(requests);
     requests.local.peering.tasks.spawn("search", async move {
-        let mut steps = Steps::from_buf([operation]);
+        let mut steps = Steps::inline([operation]);
         let result = run(&own, &mut steps, params, options).await;
         for mut step in steps {
             step.answer(result.clone(), &own.local.peering, &own.clients.memory);

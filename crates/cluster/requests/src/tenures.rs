@@ -33,7 +33,7 @@ pub(crate) struct Tenure {
 }
 
 /// The tenures of a batch, by the index of the request. Empty if the batch needs none.
-pub(crate) type BatchTenures = SmallVec<[Arc<Tenure>; 4]>;
+pub(crate) type BatchTenures = SmallVec<Arc<Tenure>, 4>;
 
 /// Closes at the end of a tenure or of a claim.
 pub(crate) type End = watch::Receiver<()>;

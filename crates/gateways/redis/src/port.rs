@@ -83,7 +83,6 @@ impl Port {
     }
 
     /// Logs each library of functions of which the reserved databases have different versions.
-    #[must_use]
     pub fn report_differing_functions(&self) -> BoxFuture<'static, ()> {
         let node = self.node.clone();
         let server = Arc::clone(&self.server);

@@ -378,11 +378,12 @@ pub(crate) fn keys_at(at: Keys, command: &[Bytes]) -> impl Iterator<Item = &Byte
 
 /// The requests of a command of a service: the key of each, and its arguments. The options of `MSETEX` are left out.
 pub(crate) fn requests<'c>(spec: &Spec, command: &'c [Bytes]) -> ChunksExact<'c, Bytes> {
-    if spec.facts.is_msetex {
-        return command.get(2..2 + 2 * keys(spec, command).count()).unwrap_or_default().chunks_exact(2);
-    }
-    let arguments = command.get(spec.keys.first as usize..).unwrap_or_default();
-    let step = if spec.keys.are_many() { spec.keys.step as usize } else { arguments.len() };
+    let (arguments, step) = if spec.facts.is_msetex {
+        (command.get(2..2 + 2 * keys(spec, command).count()).unwrap_or_default(), 2)
+    } else {
+        let arguments = command.get(spec.keys.first as usize..).unwrap_or_default();
+        (arguments, if spec.keys.are_many() { spec.keys.step as usize } else { arguments.len() })
+    };
     arguments.chunks_exact(step.max(1))
 }
 

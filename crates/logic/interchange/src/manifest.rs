@@ -28,7 +28,7 @@ pub fn files(text: &str) -> Result<Vec<String>, usize> {
 /// A name with spaces is in quotes, and its bytes outside of ASCII have the form `\xNN`.
 fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), Vec::new(), false);
-    let mut bytes = line.bytes().chain([b' ']);
+    let mut bytes = line.bytes().chain(*b" ");
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => is_quoted = !is_quoted,

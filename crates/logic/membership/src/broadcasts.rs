@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(broadcasts.len(), 1);
         let mut plain = Vec::new();
         broadcasts.fill(&mut plain, 2);
-        assert_eq!(plain, postcard::to_allocvec(&down(1, 2)).unwrap());
+        assert_eq!(plain, postcard::to_vec(&down(1, 2)).unwrap());
         broadcasts.fill(&mut plain, 2);
         assert!(broadcasts.is_empty());
         assert!(broadcasts.turns.is_empty());
@@ -109,8 +109,8 @@ mod tests {
         assert!(first.len() <= PLAIN_BYTES_MAX && first.len() > PLAIN_BYTES_MAX - 40);
         let mut second = Vec::new();
         broadcasts.fill(&mut second, 9);
-        let each = postcard::to_allocvec(&down(0, 1)).unwrap();
-        let left = postcard::to_allocvec(&down(59 - u8::try_from(first.len() / each.len()).unwrap(), 1));
+        let each = postcard::to_vec(&down(0, 1)).unwrap();
+        let left = postcard::to_vec(&down(59 - u8::try_from(first.len() / each.len()).unwrap(), 1));
         assert!(second.starts_with(&left.unwrap()));
         assert_eq!(broadcasts.len(), 60, "news stay until they were sent often enough");
         broadcasts.push(down(99, 1));

@@ -150,7 +150,7 @@ mod tests {
     fn long_zone_names_are_refused_from_callers_and_from_peers() {
         let long = "z".repeat(65);
         assert_eq!(Zone::new(&long), Err(InvalidZone));
-        let bytes = postcard::to_allocvec(long.as_str()).unwrap();
+        let bytes = postcard::to_vec(long.as_str()).unwrap();
         assert!(postcard::from_bytes::<Zone>(&bytes).is_err());
     }
 }

@@ -85,7 +85,8 @@ pub(crate) struct Malformed;
 impl Envelope {
     /// Encodes the envelope as the beginning of a plaintext.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::with_capacity(PLAIN_BYTES_MAX)).expect("plain data always encodes")
+        postcard::serialize_with_flavor(self, Vec::with_capacity(PLAIN_BYTES_MAX))
+            .expect("plain data always encodes")
     }
 
     /// Reads a plaintext.
@@ -104,8 +105,7 @@ impl Envelope {
 /// Appends a claim if it fits. Returns whether it did.
 pub(crate) fn append(plain: &mut Vec<u8>, claim: &Claim) -> bool {
     let before = plain.len();
-    let grown = postcard::to_extend(claim, std::mem::take(plain)).expect("plain data always encodes");
-    *plain = grown;
+    postcard::to_extend(claim, plain).expect("plain data always encodes");
     let fits = plain.len() <= PLAIN_BYTES_MAX;
     if !fits {
         plain.truncate(before);

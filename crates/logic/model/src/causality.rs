@@ -95,14 +95,14 @@ impl Dot {
 
 /// Per actor, the highest counter seen. Ordered by actor; at most one entry each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VersionVector(SmallVec<[Dot; 2]>);
+pub struct VersionVector(SmallVec<Dot, 2>);
 
 impl VersionVector {
     /// The vector that has seen one write, and the earlier ones of its actor.
     #[must_use]
     #[inline]
     pub fn of(dot: Dot) -> Self {
-        Self(SmallVec::from_buf_and_len([dot; 2], 1))
+        Self(SmallVec::inline([dot]))
     }
 
     /// Whether the write named by `dot` has been seen.

@@ -61,7 +61,7 @@ pub struct NewReceipts(Vec<u8>);
 impl NewReceipts {
     /// Notes that a job has run. Without its response, a repetition has an unknown outcome.
     pub fn add(&mut self, job: JobId, response: Option<&[u8]>) {
-        postcard::to_io(&(job, response), &mut self.0).expect("a receipt is plain data");
+        postcard::to_extend(&(job, response), &mut self.0).expect("a receipt is plain data");
     }
 
     /// Their size so far.
@@ -111,10 +111,10 @@ impl From<Notes> for Bytes {
         }
         bytes.extend_from_slice(&receipts.0);
         if let Some(lag) = clock.lag {
-            postcard::to_io(&(LAG_TAG, lag), &mut bytes).expect("a lag is plain data");
+            postcard::to_extend(&(LAG_TAG, lag), &mut bytes).expect("a lag is plain data");
         }
         if clock.lead_ms > 0 {
-            postcard::to_io(&(LEAD_TAG, clock.lead_ms), &mut bytes).expect("a number is plain data");
+            postcard::to_extend(&(LEAD_TAG, clock.lead_ms), &mut bytes).expect("a number is plain data");
         }
         bytes.into()
     }

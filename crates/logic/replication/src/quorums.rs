@@ -6,20 +6,20 @@
 use std::fmt;
 
 use slipring_model::{NodeId, planted};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// One set of replicas and the number of them that must answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumSet {
     /// The replicas, without duplicates.
-    pub members: SmallVec<[NodeId; 3]>,
+    pub members: SmallVec<NodeId, 3>,
     /// The required answers. If larger than the set, there is no quorum.
     pub needed: u8,
 }
 
 /// The sets that must each reach a quorum: one, or two while a partition moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Quorums(SmallVec<[QuorumSet; 1]>);
+pub struct Quorums(SmallVec<QuorumSet, 1>);
 
 /// How far a set is from its quorum, for messages to people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,13 +77,13 @@ impl Quorums {
     /// A quorum of one set.
     #[must_use]
     pub fn of(set: QuorumSet) -> Self {
-        Self(smallvec![set])
+        Self(SmallVec::from([set]))
     }
 
     /// A quorum of each of two sets.
     #[must_use]
     pub fn joint(old: QuorumSet, next: QuorumSet) -> Self {
-        Self(smallvec![old, next])
+        Self(SmallVec::from([old, next]))
     }
 
     /// Whether the nodes for which `holds` is true form a quorum of every set.
@@ -112,7 +112,7 @@ impl Quorums {
 
     /// Every member of any set, in order.
     #[must_use]
-    pub fn nodes(&self) -> SmallVec<[NodeId; 4]> {
+    pub fn nodes(&self) -> SmallVec<NodeId, 4> {
         let mut nodes = SmallVec::new();
         for node in self.0.iter().flat_map(|set| &set.members) {
             if !nodes.contains(node) {

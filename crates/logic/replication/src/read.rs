@@ -135,7 +135,7 @@ pub struct ReadCoordinator {
     merged: Option<Bytes>,
     merged_digest: Option<u64>,
     is_merged_here: bool,
-    others: SmallVec<[(NodeId, Progress); 3]>,
+    others: SmallVec<(NodeId, Progress), 3>,
     /// The members of the quorums that are no replicas.
     stand_ins: Vec<NodeId>,
     is_settled: bool,
@@ -269,7 +269,7 @@ impl ReadCoordinator {
 
     /// Asks as many more replicas as the quorums need, beginning with those that help most sets.
     fn ask(&mut self, is_counted_on: impl Fn(&Progress) -> bool, effects: &mut Vec<ReadEffect>) {
-        let mut asked: SmallVec<[NodeId; 3]> = SmallVec::new();
+        let mut asked: SmallVec<NodeId, 3> = SmallVec::new();
         for _ in 0..self.others.len() {
             let counted = |node: NodeId| {
                 let is_counted =

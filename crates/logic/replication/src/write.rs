@@ -102,9 +102,9 @@ pub enum WriteOutcome {
 pub struct WriteCoordinator {
     me: NodeId,
     quorums: Quorums,
-    acked: SmallVec<[NodeId; 3]>,
+    acked: SmallVec<NodeId, 3>,
     is_persisted: bool,
-    waiting: SmallVec<[NodeId; 3]>,
+    waiting: SmallVec<NodeId, 3>,
     /// The replicas that hold a winning value.
     overtaken_at: Vec<NodeId>,
     /// The members of the quorums that are no replicas.

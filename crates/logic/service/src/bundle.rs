@@ -176,7 +176,9 @@ mod tests {
     fn bundle_is_a_map_of_postcard() {
         let bytes = |length| Bytes::from(vec![7; length]);
         let bundle = Bundle((0..200).map(|length| (bytes(length), bytes(128 * length))).collect());
-        assert!(bundle.encode() == postcard::to_extend(&bundle.0, vec![FORMAT]).expect("plain data"));
+        assert!(
+            bundle.encode() == postcard::serialize_with_flavor(&bundle.0, vec![FORMAT]).expect("plain data")
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ const VERSION: u8 = 1;
 /// `Invalid`: its type has no binary form.
 pub fn encode<T: Serialize>(service: &str, value: &T, bytes: &mut Vec<u8>) -> Result<(), Error> {
     bytes.push(VERSION);
-    postcard::to_io(value, bytes).map(drop).map_err(|error| {
+    postcard::to_extend(value, bytes).map_err(|error| {
         let message = format!(
             "a message of the service \"{service}\" has no binary form for other nodes ({error}); change its types: they \
              cannot have `flatten`, `untagged` or `skip_serializing_if`"

@@ -83,7 +83,7 @@ impl Line {
     /// The value of its record.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a line is plain data")
+        postcard::to_vec(self).expect("a line is plain data")
     }
 
     /// Reads the value of a record.

@@ -82,7 +82,7 @@ mod tests {
         for number in (0..64).flat_map(|bit| [(1 << bit) - 1, 1 << bit]).chain([u64::MAX]) {
             let mut encoded = Vec::new();
             put_varint(&mut encoded, number);
-            assert_eq!(Ok(&encoded), postcard::to_allocvec(&number).as_ref());
+            assert_eq!(Ok(&encoded), postcard::to_vec(&number).as_ref());
             assert_eq!(encoded.len(), varint_bytes(number));
             assert_eq!(take_varint(&mut encoded.as_slice()), Some(number));
             encoded.pop();

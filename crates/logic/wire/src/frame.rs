@@ -83,7 +83,7 @@ impl Frame {
         for message in &self.messages {
             let start = out.len();
             out.extend_from_slice(&[0; 4]);
-            out = encode_message(out, message);
+            encode_message(&mut out, message);
             let length = (out.len() - start - 4) as u32;
             if let Some(slot) = out.get_mut(start..start + 4) {
                 slot.copy_from_slice(&length.to_le_bytes());
@@ -188,7 +188,7 @@ fn additions(bytes: &[u8]) -> (Option<TraceContext>, Option<Moment>) {
     }
 }
 
-fn encode_message(mut out: Vec<u8>, message: &Message) -> Vec<u8> {
+fn encode_message(out: &mut Vec<u8>, message: &Message) {
     let (kind, id) = match message {
         Message::Request { id, .. } => (REQUEST, *id),
         Message::Reply { id, .. } => (REPLY, *id),
@@ -196,10 +196,9 @@ fn encode_message(mut out: Vec<u8>, message: &Message) -> Vec<u8> {
     out.push(kind);
     out.extend_from_slice(&id.to_le_bytes());
     let encoded = match message {
-        Message::Request { request, trace, .. } => postcard::to_extend(request, out).map(|mut out| {
+        Message::Request { request, trace, .. } => postcard::to_extend(request, out).map(|()| {
             out.extend(trace.iter().flat_map(|trace| trace.to_bytes()));
             out.extend(request.deadline().iter().flat_map(|deadline| deadline.0.to_le_bytes()));
-            out
         }),
         Message::Reply { reply: reply @ Reply::Clock { uptime: Some(uptime), .. }, .. } => {
             postcard::to_extend(&(reply, uptime.0.to_le_bytes()), out)
@@ -210,7 +209,7 @@ fn encode_message(mut out: Vec<u8>, message: &Message) -> Vec<u8> {
         }
         Message::Reply { reply, .. } => postcard::to_extend(reply, out),
     };
-    encoded.expect("messages are plain data")
+    encoded.expect("messages are plain data");
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl Greeting {
             addresses,
             (self.secret, self.to),
         );
-        let body = postcard::to_allocvec(&fields).expect("a greeting is plain data");
+        let body = postcard::to_vec(&fields).expect("a greeting is plain data");
         [&[GREETING][..], &body].concat().into()
     }
 

@@ -55,7 +55,7 @@ impl Lifecycle {
     /// The value of the setting.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        postcard::to_extend(self, Vec::new()).expect("rules are plain data").into()
+        postcard::to_vec(self).expect("rules are plain data").into()
     }
 
     /// The rules in the setting, if the bucket has it.

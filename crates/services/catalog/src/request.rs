@@ -176,10 +176,7 @@ impl Request {
     /// The same request with its actor. It is encoded, because a recursive type would let a malformed message overflow the stack.
     #[must_use]
     pub fn by(&self, actor: Actor) -> Self {
-        Self::By {
-            actor,
-            request: postcard::to_extend(self, Vec::new()).expect("requests are plain data").into(),
-        }
+        Self::By { actor, request: postcard::to_vec(self).expect("requests are plain data").into() }
     }
 
     /// Whether a full disk accepts the request: it removes data, or a reader or a backup needs it.

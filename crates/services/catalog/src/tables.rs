@@ -71,7 +71,7 @@ impl Tables<'_> {
     }
 
     pub(crate) fn put<V: Serialize>(&mut self, table: Table<V>, key: &[u8], value: &V) -> Done<()> {
-        let value = postcard::to_extend(value, vec![VERSION]).expect("records are plain data");
+        let value = postcard::serialize_with_flavor(value, vec![VERSION]).expect("records are plain data");
         Ok(self.map.put(&table.key(key), &value).map(drop)?)
     }
 

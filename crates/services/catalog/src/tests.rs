@@ -405,7 +405,7 @@ fn journal_has_exactly_the_changes_while_it_is_open() {
 #[test]
 fn stored_form_of_codes_stays() {
     for (code, stored) in [(Code::for_nodes(6), [4, 2]), (Code::for_nodes(6).compact(), [4, 0x82])] {
-        assert_eq!(postcard::to_extend(&code, Vec::new()), Ok(stored.to_vec()));
+        assert_eq!(postcard::to_vec(&code), Ok(stored.to_vec()));
         assert_eq!(postcard::from_bytes(&stored), Ok(code));
     }
 }

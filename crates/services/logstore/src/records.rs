@@ -74,8 +74,10 @@ impl<'k, 's> Records<'k, 's> {
     }
 
     pub(crate) fn write(&mut self, key: Key<'_>, value: &impl Serialize) -> Result<(), Error> {
-        let (key, value) =
-            (key.bytes(), postcard::to_io(value, vec![FORMAT]).expect("records are plain data"));
+        let (key, value) = (
+            key.bytes(),
+            postcard::serialize_with_flavor(value, vec![FORMAT]).expect("records are plain data"),
+        );
         self.keys.put(&key, Header { value: value.into(), ..Header::default() })?;
         self.changed.insert(key);
         Ok(())

@@ -61,7 +61,7 @@ pub enum Find {
 impl Find {
     /// The indices of the keys. There are none if the command is malformed.
     #[must_use]
-    pub fn indices(self, words: &[Bytes]) -> SmallVec<[usize; 2]> {
+    pub fn indices(self, words: &[Bytes]) -> SmallVec<usize, 2> {
         let is = |at: usize, option: &str| {
             words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(option.as_bytes()))
         };
@@ -114,9 +114,9 @@ impl Command {
 
     /// The indices of its keys, each with its use.
     #[must_use]
-    pub fn key_indices(&self, words: &[Bytes]) -> SmallVec<[(usize, Flags); 1]> {
+    pub fn key_indices(&self, words: &[Bytes]) -> SmallVec<(usize, Flags), 1> {
         if self.keys.is_empty() {
-            return SmallVec::from_buf([(1 + usize::from(self.name.contains('|')), self.flags)]);
+            return SmallVec::inline([(1 + usize::from(self.name.contains('|')), self.flags)]);
         }
         let of_spec =
             |(find, flags): &KeySpec| find.indices(words).into_iter().zip(std::iter::repeat(*flags));

@@ -23,7 +23,7 @@ pub fn write_members(keys: &Keyspace<'_>, copy: &KeyCopy) -> Result<bool, Error>
         return Ok(false);
     }
     let member = |record: &SavedRecord| Member {
-        subkey: Subkey::from_slice(record_name::split(&record.name).1.unwrap_or_default()),
+        subkey: Subkey::from(record_name::split(&record.name).1.unwrap_or_default()),
         value: record.value(),
         expires_at: record.expires_at(),
         is_removed: !record.is_live(keys.context.now_ms),

@@ -12,7 +12,7 @@ const SCRATCH_BYTES: usize = 64;
 pub(crate) const NUMBER_BYTES_MAX: usize = 10;
 
 /// A key or a value on its way into a tree. A short one needs no allocation.
-pub(crate) type Scratch = SmallVec<[u8; SCRATCH_BYTES]>;
+pub(crate) type Scratch = SmallVec<u8, SCRATCH_BYTES>;
 
 #[inline]
 pub(crate) fn joined(head: &[u8], tail: &[u8]) -> Scratch {
@@ -24,7 +24,7 @@ pub(crate) fn joined(head: &[u8], tail: &[u8]) -> Scratch {
     let mut gap = Gap(&mut buffer);
     gap.raw(head);
     gap.raw(tail);
-    Scratch::from_buf_and_len(buffer, length)
+    Scratch::inline_with_length(buffer, length)
 }
 
 /// Room of a known size, which is filled from the front.

@@ -58,7 +58,7 @@ impl<'k> List<'k> {
         ranks: Range<usize>,
         new: impl IntoIterator<Item = &'e Bytes>,
     ) -> Result<(), Error> {
-        let new: SmallVec<[Entry<'_>; 2]> = new.into_iter().map(|element| (&[][..], &element[..])).collect();
+        let new: SmallVec<Entry<'_>, 2> = new.into_iter().map(|element| (&[][..], &element[..])).collect();
         // A moved element comes from the store, so no pool of clients has limited it.
         self.pages.keys.prepare_changes(new.iter().map(|(_, element)| element.len()).sum())?;
         if self.pages.keys.records_edits && !(ranks.is_empty() && new.is_empty()) {

@@ -27,7 +27,7 @@ const CHILD_VALUE_BYTES_MAX: usize = 21;
 pub(crate) type Entry<'e> = (&'e [u8], &'e [u8]);
 
 /// Some encoded entries. One entry of an inner node needs no allocation, and neither does a usual one of a leaf.
-pub(crate) type EntryBytes = smallvec::SmallVec<[u8; 256]>;
+pub(crate) type EntryBytes = smallvec::SmallVec<u8, 256>;
 
 /// A node that is being read.
 pub(crate) enum Node<'n> {
@@ -91,7 +91,7 @@ impl<'n> Child<'n> {
     /// Appends this entry.
     pub(crate) fn append_to(&self, entries: &mut EntryBytes) {
         entries.push(self.separator.len() as u8);
-        entries.extend_from_slice(self.separator);
+        entries.extend_from_slice_copy(self.separator);
         append_child_value(entries, self.page, self.count);
     }
 }
@@ -111,7 +111,7 @@ pub(crate) fn append_child_value(entries: &mut EntryBytes, page: u64, count: usi
     gap.number(length as u64 - 1);
     gap.number(page);
     gap.number(count as u64);
-    entries.extend_from_slice(value.split_at(length).0);
+    entries.extend_from_slice_copy(value.split_at(length).0);
 }
 
 impl<'n> Entries<'n> {

@@ -44,7 +44,7 @@ pub(crate) struct Tree {
 pub(crate) struct Cursor {
     /// The selected bytes of the root: the entry that leads to the first page, or else the selected entries.
     in_root: Range<usize>,
-    path: SmallVec<[Step; USUAL_DEPTH]>,
+    path: SmallVec<Step, USUAL_DEPTH>,
     /// The number of selected entries, counted in the leaves.
     count: usize,
     /// Whether it selects whole children of an inner node.

@@ -26,7 +26,7 @@ pub(crate) fn run(world: &mut World) -> Result<(), Violation> {
         disk.set_room(Room::Ample);
     }
     let step = Step::Page(BUCKET.id(), Position::of(key.as_bytes()));
-    let (asked, question) = (node(world, STALE)?, postcard::to_stdvec(&(0_u64, step)).expect("plain data"));
+    let (asked, question) = (node(world, STALE)?, postcard::to_vec(&(0_u64, step)).expect("plain data"));
     let answer = world
         .run_task(STALE, PATIENCE_MS, async move { Internals::of(&asked).backup_step(&question).await })?;
     let page = answer.and_then(Result::ok).and_then(|answer| postcard::from_bytes::<SavedPage>(&answer).ok());

@@ -43,7 +43,7 @@ struct Shared {
 impl Shared {
     fn try_add(&self, more: usize, headroom: usize) -> bool {
         let limit = self.bytes_max.saturating_sub(headroom);
-        let grown = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
+        let grown = self.held.try_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
             held.checked_add(more).filter(|held| *held <= limit)
         });
         let Ok(before) = grown else {

@@ -150,7 +150,7 @@ impl Rate {
             let rested_ns = rested_ns.max(now_ns) + SECOND_NS.checked_div(self.per_second.into())?;
             (rested_ns <= now_ns + SECOND_NS).then_some(rested_ns)
         };
-        self.rested_ns.fetch_update(Relaxed, Relaxed, later).is_ok()
+        self.rested_ns.try_update(Relaxed, Relaxed, later).is_ok()
     }
 
     fn is_in_use(&self) -> bool {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use slipring_model::{BucketId, Position, Room, Space, planted};
 
 use crate::{Engine, Error, MemoryEngine, RecordKey, Unreadable, Write};
@@ -485,19 +485,19 @@ impl FaultyFile {
 }
 
 impl StorageBackend for FaultyFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.lock().written.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let state = self.0.lock();
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let bytes = start.checked_add(out.len()).and_then(|end| state.written.get(start..end));
-        out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(bytes.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let length = usize::try_from(len).map_err(io::Error::other)?;
         let mut state = self.0.lock();
         state.written.resize(length, 0);
@@ -505,7 +505,7 @@ impl StorageBackend for FaultyFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut state = self.0.lock();
         for change in std::mem::take(&mut state.unsynced) {
             match change {
@@ -519,11 +519,11 @@ impl StorageBackend for FaultyFile {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut state = self.0.lock();
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let target = start.checked_add(data.len()).and_then(|end| state.written.get_mut(start..end));
-        target.ok_or(io::ErrorKind::UnexpectedEof)?.copy_from_slice(data);
+        target.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?.copy_from_slice(data);
         state.unsynced.push(Change::Write(start, data.to_vec()));
         Ok(())
     }

@@ -159,9 +159,9 @@ impl MemoryEngine {
                 | index as u128
         };
         let write_of = |number: &u128| writes.get(*number as usize);
-        let mut order: SmallVec<[_; USUAL_WRITES]> = writes.iter().enumerate().map(number).collect();
+        let mut order: SmallVec<_, USUAL_WRITES> = writes.iter().enumerate().map(number).collect();
         order.sort_unstable();
-        let mut locked = SmallVec::<[_; USUAL_WRITES]>::with_capacity(writes.len());
+        let mut locked = SmallVec::<_, USUAL_WRITES>::with_capacity(writes.len());
         for numbers in order.chunk_by(|one, other| one >> 64 == other >> 64) {
             if let Some(shard) = numbers.iter().find_map(|number| self.shard_for(write_of(number)?)) {
                 locked.push((shard.lock(), numbers));

@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use redb::{Database, DatabaseError, StorageBackend};
+use redb::{BackendError, Database, DatabaseError, StorageBackend};
 use xxhash_rust::xxh3::xxh3_128;
 
 const FLAGS_AT: usize = 9;
@@ -91,11 +91,11 @@ fn wrong_checksum() -> redb::Error {
 struct View<F>(Arc<F>);
 
 impl<F: StorageBackend> StorageBackend for View<F> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)?;
         if let Some(flags) = out.get_mut(FLAGS_AT).filter(|_| offset == 0) {
             *flags = *flags & !HAD_TWO_PHASES | NEEDS_REPAIR;
@@ -103,15 +103,15 @@ impl<F: StorageBackend> StorageBackend for View<F> {
         Ok(())
     }
 
-    fn set_len(&self, _: u64) -> io::Result<()> {
+    fn set_len(&self, _: u64) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+    fn write(&self, _: u64, _: &[u8]) -> Result<(), BackendError> {
         Ok(())
     }
 }

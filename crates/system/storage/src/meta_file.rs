@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::Error;
 use crate::ballast::Ballast;
@@ -36,48 +36,51 @@ impl MetaFile {
         // After a failed sync, the system may keep bytes that the disk lacks. This drops them, so that reads ask the disk.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-        let file = FileBackend::new(file)
-            .map_err(|error| Error::Io { place: path.display().to_string(), detail: error.to_string() })?;
+        let file = FileBackend::new(file);
         Ok(Self { file, ballast: Ballast::of(path.parent().unwrap_or(Path::new("."))), _lock: lock })
     }
 }
 
+fn is_full(error: &BackendError) -> bool {
+    matches!(error, BackendError::Io(error) if error.kind() == io::ErrorKind::StorageFull)
+}
+
 impl<F> MetaFile<F> {
-    fn on_ballast(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    fn on_ballast(&self, write: impl Fn() -> Result<(), BackendError>) -> Result<(), BackendError> {
         match write() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && self.ballast.release() => write(),
+            Err(error) if is_full(&error) && self.ballast.release() => write(),
             written => written,
         }
     }
 }
 
 impl<F: StorageBackend> StorageBackend for MetaFile<F> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.on_ballast(|| self.file.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data().inspect_err(|error| {
             // The store refuses all further writes. The next start needs the room.
-            if error.kind() == io::ErrorKind::StorageFull {
+            if is_full(error) {
                 self.ballast.release();
             }
         })
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.on_ballast(|| self.file.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 }
@@ -97,27 +100,27 @@ mod tests {
     struct FailsOnce(InMemoryBackend, Arc<AtomicBool>);
 
     impl StorageBackend for FailsOnce {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.0.len()
         }
 
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             self.0.read(offset, out)
         }
 
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
             self.0.set_len(len)
         }
 
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             if self.1.swap(false, Ordering::Relaxed) {
-                Err(io::ErrorKind::StorageFull.into())
+                Err(io::Error::from(io::ErrorKind::StorageFull).into())
             } else {
                 Ok(())
             }
         }
 
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             self.0.write(offset, data)
         }
     }

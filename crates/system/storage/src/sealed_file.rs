@@ -5,11 +5,10 @@
 //!
 //! Source: IEEE 1619.
 
-use std::io;
 use std::ops::Range;
 
 use aws_lc_rs::cipher::{AES_256, DecryptingKey, DecryptionContext, EncryptingKey, UnboundCipherKey};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use slipring_security::Secret;
 
 const SECTOR_BYTES: u64 = 512;
@@ -39,7 +38,7 @@ impl<F: StorageBackend> SealedFile<F> {
     }
 
     /// Reads whole sectors.
-    fn read_sectors(&self, sectors: &Range<u64>) -> io::Result<Vec<u8>> {
+    fn read_sectors(&self, sectors: &Range<u64>) -> Result<Vec<u8>, BackendError> {
         let mut bytes = vec![0; (sectors.end - sectors.start) as usize];
         self.file.read(sectors.start, &mut bytes)?;
         for (place, sector) in (sectors.start..).step_by(SECTOR_BYTES as usize).zip(split(&mut bytes)) {
@@ -53,7 +52,7 @@ impl<F: StorageBackend> SealedFile<F> {
         Ok(bytes)
     }
 
-    fn write_sectors(&self, start: u64, mut bytes: Vec<u8>) -> io::Result<()> {
+    fn write_sectors(&self, start: u64, mut bytes: Vec<u8>) -> Result<(), BackendError> {
         for (place, sector) in (start..).step_by(SECTOR_BYTES as usize).zip(split(&mut bytes)) {
             self.mask(place, sector);
             self.sealing.encrypt(sector).expect("whole blocks");
@@ -67,15 +66,15 @@ impl<F: StorageBackend> SealedFile<F> {
         let mut first = u128::from(place / SECTOR_BYTES).to_le_bytes();
         self.places.encrypt(&mut first).expect("a whole block");
         let mut mask = u128::from_le_bytes(first);
-        for block in sector.chunks_exact_mut(BLOCK_BYTES) {
+        for block in sector.as_chunks_mut::<BLOCK_BYTES>().0 {
             block.iter_mut().zip(mask.to_le_bytes()).for_each(|(byte, mask)| *byte ^= mask);
             mask = mask << 1 ^ if mask >> 127 == 1 { 0x87 } else { 0 };
         }
     }
 }
 
-fn split(bytes: &mut [u8]) -> impl Iterator<Item = &mut [u8]> {
-    bytes.chunks_exact_mut(SECTOR_BYTES as usize)
+fn split(bytes: &mut [u8]) -> &mut [[u8; SECTOR_BYTES as usize]] {
+    bytes.as_chunks_mut().0
 }
 
 /// The sectors that contain so many bytes from an offset on.
@@ -84,11 +83,11 @@ fn around(offset: u64, length: usize) -> Range<u64> {
 }
 
 impl<F: StorageBackend> StorageBackend for SealedFile<F> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let sectors = around(offset, out.len());
         let bytes = self.read_sectors(&sectors)?;
         let found = bytes.iter().skip((offset - sectors.start) as usize);
@@ -96,15 +95,15 @@ impl<F: StorageBackend> StorageBackend for SealedFile<F> {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let sectors = around(offset, data.len());
         if sectors.end - sectors.start == data.len() as u64 {
             return self.write_sectors(offset, data.to_vec());
@@ -115,7 +114,7 @@ impl<F: StorageBackend> StorageBackend for SealedFile<F> {
         self.write_sectors(sectors.start, bytes)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 }

@@ -134,7 +134,7 @@ impl Store {
             Err(TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
             table => table.map_err(io::Error::other)?,
         };
-        let stored = table.range::<u64>(bounds).map_err(io::Error::other)?;
+        let stored = table.range(bounds).map_err(io::Error::other)?;
         stored
             .map(|entry| {
                 let (index, bytes) = entry.map_err(io::Error::other)?;
@@ -239,7 +239,7 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
         let through = (Bound::Unbounded, Bound::Included(log_id.index));
         self.write(|table, records| {
             records.insert(PURGED, encode(&log_id).as_ref())?;
-            Ok(table.retain_in::<u64, _>(through, |_, _| false)?)
+            Ok(table.retain_in(through, |_, _| false)?)
         })
     }
 }

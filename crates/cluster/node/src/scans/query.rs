@@ -11,7 +11,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use postcard::ser_flavors::Size;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_requests::{Address, CallOptions, Turn};
 use slipring_service::{Access, Service};
@@ -170,7 +169,7 @@ impl<S: Service> Lane<S> {
         for (key, delivery) in keys.into_iter().zip(deliveries) {
             match delivery.wait(turn.mailbox()).await {
                 Ok(response) => {
-                    bytes += postcard::serialize_with_flavor(&response, Size::default())
+                    bytes += postcard::serialized_size(&response)
                         .unwrap_or_else(|_| self.service.response_bytes(&response));
                     responses.push((key, response));
                 }

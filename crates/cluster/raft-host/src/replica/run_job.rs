@@ -434,7 +434,7 @@ fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
         Task::Admin { .. } | Task::Step { .. } => None,
     });
     let requests = pipelines.flat_map(|pipeline| pipeline.requests_mut()).take(REQUESTS_MAX);
-    let mut positions: SmallVec<[Position; PREFETCH_KEYS]> = requests.map(|item| item.position()).collect();
+    let mut positions: SmallVec<Position, PREFETCH_KEYS> = requests.map(|item| item.position()).collect();
     positions.dedup();
     for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
         ctx.bucket.prefetch(positions);

@@ -97,7 +97,7 @@ impl Selector {
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(message).expect("messages are plain data").into()
+    postcard::to_vec(message).expect("messages are plain data").into()
 }
 
 pub(super) fn decode<M: DeserializeOwned>(bytes: &[u8]) -> Result<M, Error> {

@@ -125,7 +125,7 @@ impl OfferedPolicy {
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(message).expect("messages are plain data").into()
+    postcard::to_vec(message).expect("messages are plain data").into()
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {

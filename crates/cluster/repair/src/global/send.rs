@@ -53,7 +53,7 @@ impl Global {
     /// Reads a batch of the next bucket that has notes.
     fn next_batch(&self, neighbour: &Neighbour, turn: &mut u32) -> Option<(Named, Batch)> {
         // The view comes before the cells, so they are no older than its round.
-        let view = Some(self.local.view()).filter(|_| self.local.peering.may_serve())?;
+        let view = self.local.peering.may_serve().then(|| self.local.view())?;
         let mut buckets: Vec<_> = globals(&view).collect();
         buckets.sort_by_key(|known| known.bucket.id.0 <= *turn);
         let (known, (number, notes)) = buckets.into_iter().find_map(|known| {

@@ -191,7 +191,7 @@ impl Log {
         if self.entries.contains_key(&lost.id) {
             return Ok((false, 0));
         }
-        let record = postcard::to_stdvec(lost).expect("a value is plain data");
+        let record = postcard::to_vec(lost).expect("a value is plain data");
         let size = record.len() as u64;
         if size > self.bytes_max || self.engine.room(size) != Room::Ample {
             return Ok((false, 1));

@@ -58,7 +58,7 @@ impl ShardState {
     pub fn apply(&self, changes: &[u8], spliced: &SplicedRecords, also: &[Write<'_>]) -> Result<(), Refusal> {
         // A count would parse the entry once more.
         let count = (changes.len() / USUAL_CHANGE_BYTES + 1).min(limits::PIPELINE_IN_FLIGHT_MAX);
-        let mut effects = SmallVec::<[Effect; 2]>::with_capacity(count);
+        let mut effects = SmallVec::<Effect, 2>::with_capacity(count);
         let mut writes = Vec::with_capacity(count + also.len());
         let mut spliced = spliced.iter();
         let mut flush_mark = None;
@@ -234,7 +234,7 @@ impl ShardState {
         effects: &[Effect],
         also: &[Write<'w>],
     ) -> Result<(), Refusal> {
-        let mut ids: SmallVec<[PartitionId; 16]> =
+        let mut ids: SmallVec<PartitionId, 16> =
             writes.iter().map(|write| write.at.position.partition(self.bits)).collect();
         ids.sort_unstable();
         ids.dedup();

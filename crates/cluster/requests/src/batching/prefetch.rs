@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 /// The most keys of one round.
 const KEYS_MAX: usize = 64;
 
-type Positions = SmallVec<[Position; KEYS_MAX]>;
+type Positions = SmallVec<Position, KEYS_MAX>;
 
 /// The keys that the connections of one thread are about to use.
 #[derive(Default)]

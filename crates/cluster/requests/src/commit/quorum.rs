@@ -215,7 +215,7 @@ impl Committer for QuorumCommitter {
         }
         self.push_transaction(
             admitted,
-            QuorumTransaction::new(Steps::from_buf([operation]), false, None),
+            QuorumTransaction::new(Steps::inline([operation]), false, None),
             access,
         );
     }

@@ -19,7 +19,7 @@ const PIPELINES_KEPT: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct RaftCommitter {
-    pipelines: SmallVec<[Box<Pipeline>; 1]>,
+    pipelines: SmallVec<Box<Pipeline>, 1>,
     /// Present once it has lent commands.
     lender: Option<Lender<Box<Pipeline>>>,
     /// Pipelines that have returned empty.
@@ -138,7 +138,7 @@ impl Committer for RaftCommitter {
         let waiting = admitted.requests.accept(false);
         let mut conditions = Conditions::default();
         conditions.ttl_starts.extend(ttl_start_ms.map(|time_ms| TtlStart { step: 0, time_ms }));
-        let steps = Steps::from_buf([operation]);
+        let steps = Steps::inline([operation]);
         let transaction =
             TransactionItem::of_steps(admitted.target.position, steps, conditions, None, waiting);
         self.push(admitted, Item::Transaction(transaction));

@@ -68,7 +68,7 @@ impl WholeKeys {
         }
         let OnDemand { uses, indexer, .. } = transaction.on_demand.as_mut()?;
         uses.widen(bucket, now_ms);
-        let indexer = Some(*indexer).filter(|_| !uses.reconciles);
+        let indexer = (!uses.reconciles).then_some(*indexer);
         let has_others = uses.has_partial_key();
         let headers: Vec<Bytes> = uses.whole().cloned().collect();
         (!headers.is_empty()).then_some(Self { headers, indexer, rules: None, has_others })
@@ -188,7 +188,7 @@ impl Requests {
         let position = compare.keys.first().map(|(key, _)| Position::of(key)).unwrap_or_default();
         let place = Target::of(&view, compare.bucket, position)?.place;
         let (needed, mut answered, mut differing) =
-            (place.read_quorums(params.read_acks), Nodes::from_slice(&[local.me]), Vec::new());
+            (place.read_quorums(params.read_acks), Nodes::from(&[local.me]), Vec::new());
         let ask = async |node: NodeId| {
             (node, local.peering.ask(node, compare.clone(), params.deadline.since(local.now())).await)
         };

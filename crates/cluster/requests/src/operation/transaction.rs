@@ -114,7 +114,7 @@ impl Operation for QuorumTransaction {
         for step in &self.steps {
             requests.push((step.key().clone(), encoded(|bytes| step.encode(bytes))?, step.found().cloned()));
         }
-        postcard::to_io(&Encoded { requests, is_all_or_none: self.is_all_or_none }, &mut *bytes)
+        postcard::to_extend(&Encoded { requests, is_all_or_none: self.is_all_or_none }, &mut *bytes)
             .expect("requests are bytes");
         if let Some(first) = self.steps.first().filter(|_| self.on_demand.is_some()) {
             bytes.extend_from_slice(first.service().as_bytes());
@@ -127,7 +127,7 @@ impl Operation for QuorumTransaction {
         let responses: Vec<Bytes> =
             responses.collect::<Result<_, _>>().map_err(|error| after_run(error, self.is_read()))?;
         let start = bytes.len();
-        postcard::to_io(&responses, &mut *bytes).expect("responses are bytes");
+        postcard::to_extend(&responses, &mut *bytes).expect("responses are bytes");
         match bytes.len() - start {
             ..=limits::TRANSACTION_BYTES_MAX => Ok(()),
             _ => Err(Error::new(ErrorKind::OutcomeUnknown, LARGE_RESPONSE)),

@@ -53,7 +53,7 @@ pub(super) fn question(
             let set = transaction.and_then(|transaction| ReadSet::of(transaction, bucket.quorum(), now_ms));
             rows.push_with(|row| {
                 if let Some(set) = &set {
-                    postcard::to_io(set, row).expect("a read set is plain data");
+                    postcard::to_extend(set, row).expect("a read set is plain data");
                 }
             });
             own.push(set.and_then(|set| set.digest(bucket.quorum(), *position)).map(Some));

@@ -556,7 +556,7 @@ impl EncodedOutcomes {
         if let Err(error) = put_part(&mut self.bytes, |bytes| request.encode_response(bytes)) {
             self.bytes.truncate(start);
             self.bytes.push(FAILED);
-            postcard::to_io(&error, &mut self.bytes).expect("an error is plain data");
+            postcard::to_extend(&error, &mut self.bytes).expect("an error is plain data");
         }
     }
 

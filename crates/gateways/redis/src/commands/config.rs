@@ -196,8 +196,7 @@ fn read_changes(session: &Session, pairs: &[Bytes]) -> Result<Vec<Checked>, Vec<
         return Err(SYNTAX.into());
     }
     let (mut names, mut changes) = (Vec::new(), Vec::new());
-    for pair in pairs.chunks_exact(2) {
-        let [name, value] = pair else { continue };
+    for [name, value] in pairs.as_chunks().0 {
         let found = SETTINGS.iter().find(|setting| name.eq_ignore_ascii_case(setting.name.as_bytes()));
         let Some(setting) = found else {
             let parts = [b"ERR Unknown option or number of arguments for CONFIG SET - '", shown(name), b"'"];

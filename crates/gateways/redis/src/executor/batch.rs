@@ -27,7 +27,7 @@ static PLAIN_COMMAND: Task = Task::PLAIN_COMMAND;
 #[derive(Default)]
 pub(crate) struct OpenBatch {
     words: Command,
-    entries: SmallVec<[Entry; 1]>,
+    entries: SmallVec<Entry, 1>,
     /// The bytes of its words and its scripts.
     bytes: usize,
     has_write: bool,

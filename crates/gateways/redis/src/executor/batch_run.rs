@@ -115,8 +115,8 @@ fn reject(batch: &Batch, error: Error, shard: &dyn Transactor, replies: &mut Rep
     Ok(())
 }
 
-fn next_positions<'b>(requests: impl Iterator<Item = Request<'b>>) -> SmallVec<[Position; PREFETCH_KEYS]> {
-    let mut positions: SmallVec<_> =
+fn next_positions<'b>(requests: impl Iterator<Item = Request<'b>>) -> SmallVec<Position, PREFETCH_KEYS> {
+    let mut positions: SmallVec<_, _> =
         requests.take(PREFETCH_KEYS).filter_map(|request| request.call.position).collect();
     positions.dedup();
     positions

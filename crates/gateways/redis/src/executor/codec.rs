@@ -183,7 +183,7 @@ pub(super) fn decode_replies(bytes: &[u8], replies: &mut Replies) -> Result<(), 
 }
 
 fn put(value: &impl Serialize, out: &mut Vec<u8>) {
-    postcard::to_io(value, out).expect("a vector takes plain data");
+    postcard::to_extend(value, out).expect("a vector takes plain data");
 }
 
 fn take<'i, T: Deserialize<'i>>(input: &mut &'i [u8]) -> Result<T, Error> {

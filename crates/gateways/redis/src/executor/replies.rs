@@ -18,7 +18,7 @@ const BYTES_KEPT: usize = 1024;
 pub(crate) struct Replies {
     /// The executor appends the next reply here, and then calls [`Replies::end_reply`].
     pub(super) buffer: Vec<u8>,
-    replies: SmallVec<[Reply; 1]>,
+    replies: SmallVec<Reply, 1>,
     detail_bytes: usize,
 }
 

@@ -97,5 +97,5 @@ pub(crate) fn ask<A: DeserializeOwned>(
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(message).expect("questions and answers are plain data").into()
+    postcard::to_vec(message).expect("questions and answers are plain data").into()
 }

@@ -97,8 +97,8 @@ impl Session {
 
     /// Adds a command to the collected transaction, or moves its words into a batch. Defers the reply.
     pub(crate) fn submit(&mut self, spec: &Spec, words: &mut Command, mut call: CallKind) {
-        let named: SmallVec<[&Bytes; 4]> = match words.get(1) {
-            Some(key) if spec.facts.has_one_key => SmallVec::from_buf_and_len([key; 4], 1),
+        let named: SmallVec<&Bytes, 4> = match words.get(1) {
+            Some(key) if spec.facts.has_one_key => SmallVec::inline([key]),
             _ => keys(spec, words).collect(),
         };
         let place = match call.position.filter(|_| spec.facts.has_one_key) {

@@ -110,7 +110,7 @@ impl Session {
         if !has_failed && is_sure_write(spec, words) {
             self.server.tracking.excuse_change(client, (self.bucket, key.clone()));
         }
-        self.server.tracking.written(self.bucket, key, Some(client).filter(|_| !has_failed));
+        self.server.tracking.written(self.bucket, key, (!has_failed).then_some(client));
     }
 
     /// Sends the delayed messages that concern changes of other clients. No reply may be pending.

@@ -23,7 +23,7 @@ pub use usual::UsualCommand;
 const LENGTH_DIGITS_MAX: usize = 20;
 
 /// The arguments of one command; the first is its name.
-pub type Command = SmallVec<[Bytes; 4]>;
+pub type Command = SmallVec<Bytes, 4>;
 
 /// The error for invalid input. The connection must send it and close.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct Parser {
     /// The position of the next unparsed byte.
     at: usize,
     /// The start and end of each argument found so far.
-    found: SmallVec<[(usize, usize); 4]>,
+    found: SmallVec<(usize, usize), 4>,
 }
 
 enum Progress<T> {

@@ -56,7 +56,7 @@ impl RenewedValue {
     pub fn encode(&self) -> Vec<u8> {
         let Self { dot: Dot { actor, counter }, stamp, replaced_at, expires_at, bytes } = self;
         let fields = (actor.assignment, actor.incarnation, counter, stamp, replaced_at, expires_at, bytes);
-        postcard::to_extend(&fields, vec![FORMAT]).expect("a value is plain data")
+        postcard::serialize_with_flavor(&fields, vec![FORMAT]).expect("a value is plain data")
     }
 
     /// Reads a note. Returns `None` if the note is a cell.

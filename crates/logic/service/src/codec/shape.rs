@@ -20,7 +20,7 @@ pub(super) fn fingerprint(value: &impl Serialize) -> [u8; 4] {
 }
 
 /// The distinct hashes of the places in a value, each with its kind. The type limits their number.
-type Marks = SmallVec<[u64; 16]>;
+type Marks = SmallVec<u64, 16>;
 
 /// One place in a value.
 struct Place<'m> {

@@ -108,7 +108,7 @@ impl Keyspace<'_> {
     #[must_use]
     pub fn finish(self) -> Outcome {
         let State { mut keys, own_record, mut outcome, .. } = self.state.take();
-        let mut open: SmallVec<[_; 16]> =
+        let mut open: SmallVec<_, 16> =
             keys.all.iter_mut().filter(|(_, entry)| entry.is_changed || entry.string.is_some()).collect();
         // A watch of a strong bucket reports the keys in the order of their first use, as those of an `MSET`.
         if self.merges {

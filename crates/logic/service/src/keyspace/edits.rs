@@ -39,7 +39,7 @@ impl<'e> Edit<'e> {
     /// Appends an edit to a list.
     #[cold]
     pub fn append(list: &mut Vec<u8>, name: &str, operands: &[(&str, Operand<'_>)]) {
-        *list = postcard::to_extend(&(name, operands), std::mem::take(list)).expect("an edit is plain data");
+        postcard::to_extend(&(name, operands), list).expect("an edit is plain data");
     }
 
     /// The edits of a list.

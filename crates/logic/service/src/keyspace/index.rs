@@ -34,7 +34,7 @@ impl Member {
     pub(super) fn of(kind: Kind, subkey: &[u8], cell: &Cell<'_>, now_ms: u64) -> Option<Self> {
         let Value { bytes, expires_at, .. } = Self::value_in(kind, subkey, cell, now_ms)?;
         Some(Self {
-            subkey: Subkey::from_slice(subkey),
+            subkey: Subkey::from(subkey),
             value: bytes.into_owned().into(),
             expires_at,
             is_removed: false,

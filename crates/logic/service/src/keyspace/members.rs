@@ -22,7 +22,7 @@ const CREATED: &[u8] = &[];
 const UNCOMPACTED_BYTES: usize = 16 * 1024;
 
 /// The subkey of a member. A short one needs no allocation.
-pub type Subkey = SmallVec<[u8; 32]>;
+pub type Subkey = SmallVec<u8, 32>;
 
 /// Changes of members, with their subkeys.
 pub type MemberChanges = Vec<(Subkey, MemberChange)>;

@@ -21,7 +21,7 @@ pub struct NamedMembers {
 
 struct NamedMember {
     subkey: Subkey,
-    value: Option<SmallVec<[u8; 32]>>,
+    value: Option<SmallVec<u8, 32>>,
     expires_at: Option<u64>,
     /// The bytes with which it counts among the changes of the transaction.
     changed_bytes: usize,
@@ -38,8 +38,8 @@ impl NamedMembers {
     pub fn push(&mut self, subkey: &[u8], value: Option<&Value<'_>>) {
         self.count += usize::from(value.is_some());
         self.members.push(NamedMember {
-            subkey: Subkey::from_slice(subkey),
-            value: value.map(|value| SmallVec::from_slice(&value.bytes)),
+            subkey: Subkey::from(subkey),
+            value: value.map(|value| SmallVec::from(&*value.bytes)),
             expires_at: value.and_then(|value| value.expires_at),
             changed_bytes: 0,
         });
@@ -84,7 +84,7 @@ impl Keyspace<'_> {
         let existed = self.with_entry(key, |entry| {
             let member = entry.named.find(subkey)?;
             let existed = member.value.is_some();
-            member.value = change.value.as_deref().map(SmallVec::from_slice);
+            member.value = change.value.as_deref().map(SmallVec::from);
             member.expires_at = change.expires_at;
             bytes_before = std::mem::replace(&mut member.changed_bytes, bytes);
             entry.named.count += usize::from(change.value.is_some());

@@ -70,7 +70,7 @@ impl<'s> Splice<'s> {
 
 /// The pieces of its base that a value still contains, in their order.
 #[derive(Default)]
-pub(super) struct Recorder(SmallVec<[Piece; USUAL_PIECES]>);
+pub(super) struct Recorder(SmallVec<Piece, USUAL_PIECES>);
 
 #[derive(Clone, Copy)]
 struct Piece {

@@ -46,7 +46,7 @@ pub struct Forbidden(pub String);
 
 impl dyn Nodes + '_ {
     pub(crate) fn read(&mut self, bucket: &Bucket, from: Position) -> anyhow::Result<Page> {
-        let answer = self.step(&postcard::to_stdvec(&(&bucket.name, NodeRequest::Read(from)))?);
+        let answer = self.step(&postcard::to_vec(&(&bucket.name, NodeRequest::Read(from)))?);
         let page = answer.and_then(|answer| postcard::from_bytes(&answer).context(UNREADABLE));
         page.with_context(|| {
             format!(
@@ -58,7 +58,7 @@ impl dyn Nodes + '_ {
 
     pub(crate) fn write(&mut self, bucket: &Bucket, native: Native) -> anyhow::Result<()> {
         let key = quoted(&native.key);
-        let request = postcard::to_stdvec(&(&bucket.name, NodeRequest::Write(native)))?;
+        let request = postcard::to_vec(&(&bucket.name, NodeRequest::Write(native)))?;
         self.step(&request).map(drop).with_context(|| format!("cannot write the key {key}"))
     }
 }

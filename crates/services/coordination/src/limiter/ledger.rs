@@ -181,7 +181,7 @@ impl Ledger {
         let slots =
             self.tallies.values().filter_map(|tally| tally.slots.keys().map(|slot| slot.end_ms()).max());
         let full_ms = self.now_ms.saturating_add(milliseconds(self.busy()));
-        let value = postcard::to_stdvec(&(self, self.interval)).expect("a ledger is plain data");
+        let value = postcard::to_vec(&(self, self.interval)).expect("a ledger is plain data");
         cells.put(value, Some(slots.max().unwrap_or(0).max(full_ms)));
     }
 

@@ -29,5 +29,6 @@ pub(crate) fn read<T: DeserializeOwned + Default>(cells: &Cells<'_>) -> Result<T
 }
 
 pub(crate) fn write(cells: &mut Cells<'_>, value: &impl Serialize) {
-    cells.put(postcard::to_extend(value, vec![VERSION]).expect("the values are plain data"), None);
+    cells
+        .put(postcard::serialize_with_flavor(value, vec![VERSION]).expect("the values are plain data"), None);
 }

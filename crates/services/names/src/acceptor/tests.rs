@@ -145,7 +145,7 @@ fn log_has_each_voted_name_once_in_spite_of_wrong_guesses() {
 #[test]
 fn call_has_a_binary_form_and_no_json() {
     let call = Call { page: 3, request: Request::Seal };
-    let bytes = postcard::to_stdvec(&call).expect("plain data");
+    let bytes = postcard::to_vec(&call).expect("plain data");
     assert!(matches!(postcard::from_bytes(&bytes), Ok(Call { page: 3, request: Request::Seal })));
     assert!(serde_json::from_str::<Call>(r#"[3, "Seal"]"#).is_err());
 }

@@ -184,7 +184,7 @@ fn add_command(call: &mut Call<'_>, is_increment: bool) -> Done {
         [options.only_new, options.only_greater, options.only_less].into_iter().filter(|is_set| *is_set);
     ensure(conditions.count() <= 1, "ERR GT, LT, and/or NX options at the same time are not compatible")?;
     ensure(!options.is_increment || words == 2, "ERR INCR option supports a single increment-element pair")?;
-    let mut members = SmallVec::<[_; 4]>::new();
+    let mut members = SmallVec::<_, 4>::new();
     for at in (at..call.len()).step_by(2) {
         members.push((call.word(at + 1), call.double(at)?));
     }

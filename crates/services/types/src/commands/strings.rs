@@ -233,8 +233,8 @@ impl KvCommand {
             }
         }
         // Of two values for one key the last one stays, so these writes have no condition.
-        for pair in set.pairs.chunks_exact(2) {
-            self.run_request(call, &[pair, &set.lifetime].concat(), effects)?;
+        for pair in set.pairs.as_chunks::<2>().0 {
+            self.run_request(call, &[&pair[..], &set.lifetime].concat(), effects)?;
         }
         Ok(RedisReply::Integer(1))
     }
@@ -316,7 +316,7 @@ fn insert_all(call: &mut Call<'_>, effects: &mut Effects) -> Done {
     if is_free {
         // Of two values for one key the last one stays, so these writes have no condition.
         let set = KvCommand::named("mset").ok_or(SYNTAX)?;
-        for pair in pairs.chunks_exact(2) {
+        for pair in pairs.as_chunks::<2>().0 {
             set.run_request(call, pair, effects)?;
         }
     }

@@ -40,7 +40,7 @@ impl Tree {
         if cursor.path.is_empty() {
             write_entries(Gap::open(self.root_mut(new_bytes), cursor.selected(), new_bytes), new);
         } else {
-            let mut entries = EntryBytes::from_elem(0, new_bytes);
+            let mut entries = smallvec::from_elem(0, new_bytes);
             write_entries(Gap(&mut entries), new);
             // More entries will follow at this end. So a leaf that overflows stays full, and the new entries begin another one.
             let mut cut = cursor.edge.map(|edge| match edge {

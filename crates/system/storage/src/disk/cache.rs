@@ -88,9 +88,9 @@ impl Cache {
             return self.copies.replace(&Write { at: place, record: None });
         };
         let [low, high] = length_of(at.key);
-        let mut copy = SmallVec::<[u8; USUAL_BYTES]>::new();
+        let mut copy = SmallVec::<u8, USUAL_BYTES>::new();
         for part in [&[0, low, high], at.key, record] {
-            copy.extend_from_slice(part);
+            copy.extend_from_slice_copy(part);
         }
         self.copies.replace(&Write { at: place, record: Some(&copy) });
         self.evict_down_to(bytes_max);

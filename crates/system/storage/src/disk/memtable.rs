@@ -71,7 +71,7 @@ impl Memtable {
         let longest_zeros = values.filter(|value| is_zeros(value)).map(|value| value.len() + 1).max();
         let zeros = vec![0; longest_zeros.unwrap_or(0)];
         // `with_capacity` would copy the whole inline array.
-        let mut encoded = SmallVec::<[Write<'_>; USUAL_WRITES]>::new();
+        let mut encoded = SmallVec::<Write<'_>, USUAL_WRITES>::new();
         encoded.reserve(writes.len());
         let mut bytes = 0;
         let mut indexed = 0;
@@ -115,8 +115,8 @@ impl Memtable {
     }
 
     /// Prefetches the records at some positions, and removes the positions that it has found.
-    pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut SmallVec<[Position; PREFETCH_RECORDS]>) {
-        let mut found = SmallVec::<[usize; PREFETCH_RECORDS]>::new();
+    pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut SmallVec<Position, PREFETCH_RECORDS>) {
+        let mut found = SmallVec::<usize, PREFETCH_RECORDS>::new();
         self.records.prefetch_with(bucket, positions, |index| found.push(index));
         if found.len() == positions.len() {
             return positions.clear();

@@ -187,7 +187,7 @@ impl Tree {
 
     /// As [`crate::Engine::prefetch`].
     pub(super) fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
-        let mut missing = SmallVec::from_slice(positions);
+        let mut missing = SmallVec::from(positions);
         for memtable in self.view.load().memtables() {
             memtable.prefetch(bucket, &mut missing);
         }

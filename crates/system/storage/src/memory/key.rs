@@ -19,7 +19,7 @@ pub(super) struct Key<'k> {
 }
 
 /// Room for a usual key.
-pub(super) type KeyBuffer = SmallVec<[u8; 64]>;
+pub(super) type KeyBuffer = SmallVec<u8, 64>;
 
 impl Prefix {
     pub(super) fn of(key: &[u8]) -> Self {
@@ -63,8 +63,8 @@ impl<'k> Key<'k> {
             return self.end;
         }
         buffer.clear();
-        buffer.extend_from_slice(self.begin);
-        buffer.extend_from_slice(self.end);
+        buffer.extend_from_slice_copy(self.begin);
+        buffer.extend_from_slice_copy(self.end);
         buffer
     }
 }

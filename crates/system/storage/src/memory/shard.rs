@@ -34,7 +34,7 @@ type At<'k> = (Position, &'k [u8]);
 
 /// Ordered records.
 #[derive(Default)]
-pub(super) struct Shard(SmallVec<[Run; 1]>);
+pub(super) struct Shard(SmallVec<Run, 1>);
 
 struct Run {
     /// The first position, and the number of entries for each position up to the last one. With them, a lookup reads neither
@@ -71,7 +71,7 @@ pub(super) fn prefetch<'s>(
             .iter_mut()
             .zip(positions)
             .for_each(|(locked, at)| *locked = shard_of(*at).and_then(Mutex::try_lock));
-        let mut lookups = SmallVec::<[_; PREFETCH_RECORDS]>::new();
+        let mut lookups = SmallVec::<_, PREFETCH_RECORDS>::new();
         for (number, (shard, at)) in locked.iter().zip(positions).enumerate() {
             if let Some(run) = shard.as_ref().and_then(|shard| shard.0.get(shard.run_of((*at, &[])))) {
                 lookups.push(Lookup::begin(run, *at, number, positions.len() == 1));
@@ -90,7 +90,7 @@ pub(super) fn prefetch<'s>(
 
 /// As [`prefetch`], for the memory that writes to locked shards will change.
 pub(super) fn prefetch_writes<'s>(writes: impl Iterator<Item = (&'s Shard, Position)>) {
-    let mut lookups = SmallVec::<[_; PREFETCH_RECORDS]>::new();
+    let mut lookups = SmallVec::<_, PREFETCH_RECORDS>::new();
     for (number, (shard, at)) in writes.enumerate() {
         if let Some(run) = shard.0.get(shard.run_of((at, &[]))) {
             run.blocks.hint_open_item();

@@ -22,7 +22,7 @@ pub struct PackCache {
 pub(super) struct CachedKey {
     /// The position of its header.
     pub(super) position: Position,
-    header: SmallVec<[u8; 48]>,
+    header: SmallVec<u8, 48>,
     /// The numbers of its records. Empty if it has no pack.
     records: Range<usize>,
     may_have_loose_member: bool,
@@ -64,7 +64,7 @@ impl PackCache {
         }
         self.keys.push(CachedKey {
             position: header.position,
-            header: SmallVec::from_slice(header.key),
+            header: SmallVec::from(header.key),
             records: first..self.records.len(),
             may_have_loose_member: place.position == header.position || engine.may_have_loose_member(place),
             may_have_loose_header: true,

@@ -146,7 +146,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Decoded, Malformed> {
 }
 
 /// Decodes one cell of a pack.
-pub(super) fn find(bytes: &[u8], subkey: Option<&[u8]>) -> Result<Option<SmallVec<[u8; 128]>>, Malformed> {
+pub(super) fn find(bytes: &[u8], subkey: Option<&[u8]>) -> Result<Option<SmallVec<u8, 128>>, Malformed> {
     let mut reader = Reader { bytes, base: None };
     let prefix = reader.prefix().ok_or(Malformed)?;
     let suffix = subkey.and_then(|subkey| subkey.strip_prefix(prefix));
@@ -156,8 +156,8 @@ pub(super) fn find(bytes: &[u8], subkey: Option<&[u8]>) -> Result<Option<SmallVe
     while !reader.bytes.is_empty() {
         let entry = reader.entry().ok_or(Malformed)?;
         if entry.suffix == suffix {
-            let mut cell = SmallVec::from_slice(entry.base);
-            cell.extend_from_slice(entry.rest);
+            let mut cell = SmallVec::from(entry.base);
+            cell.extend_from_slice_copy(entry.rest);
             entry.patch(&mut cell);
             return Ok(Some(cell));
         }

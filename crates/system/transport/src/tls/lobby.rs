@@ -186,7 +186,7 @@ impl Seat {
             _ if is_peer => Some(allowed.saturating_sub(bytes)),
             _ => allowed.checked_sub(bytes),
         };
-        let taken = self.allowed.fetch_update(Ordering::AcqRel, Ordering::Acquire, take);
+        let taken = self.allowed.try_update(Ordering::AcqRel, Ordering::Acquire, take);
         let why = "it has sent more than a node that is no member may";
         taken.map(drop).map_err(|_| std::io::Error::new(std::io::ErrorKind::ConnectionAborted, why))
     }

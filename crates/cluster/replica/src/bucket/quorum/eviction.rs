@@ -132,7 +132,7 @@ impl Evictor {
         }
         for positions in positions.chunks(PREFETCH_KEYS) {
             // A lock waits for all earlier loads, so none lies between the lookups.
-            let mut parts = SmallVec::<[_; PREFETCH_KEYS]>::new();
+            let mut parts = SmallVec::<_, PREFETCH_KEYS>::new();
             for position in positions {
                 let group = group(*position);
                 if let Some(part) = self.part(group).try_read() {
@@ -369,7 +369,7 @@ impl Evictor {
             self.resize(at.position, size(at.key.len() + bytes), size_of(at.key, *record));
             return Ok(());
         }
-        let mut before = SmallVec::<[u64; 4]>::new();
+        let mut before = SmallVec::<u64, 4>::new();
         for Write { at, .. } in writes {
             engine.read(*at, &mut |record| before.push(size_of(at.key, record)))?;
         }

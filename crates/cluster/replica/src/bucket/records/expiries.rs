@@ -62,7 +62,7 @@ impl Loan {
     /// Returns whether there was room.
     fn extend(&mut self) -> bool {
         let take =
-            |free: &Arc<AtomicUsize>| free.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(LOAN_ENDS));
+            |free: &Arc<AtomicUsize>| free.try_update(Relaxed, Relaxed, |free| free.checked_sub(LOAN_ENDS));
         let is_granted = self.free.as_ref().is_some_and(|free| take(free).is_ok());
         self.ends += if is_granted { LOAN_ENDS } else { 0 };
         is_granted

@@ -45,7 +45,7 @@ impl Held for Partition {
 }
 
 /// Partitions in the order in which they were locked.
-pub(crate) type Guards<'b> = SmallVec<[(PartitionId, MutexGuard<'b, Partition>); 1]>;
+pub(crate) type Guards<'b> = SmallVec<(PartitionId, MutexGuard<'b, Partition>), 1>;
 
 impl Held for Guards<'_> {
     fn partition(&mut self, id: PartitionId) -> &mut Partition {

@@ -56,7 +56,7 @@ pub struct Contender {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// It must wait until a lock on one of these is released.
-    Locked(SmallVec<[Target; 2]>),
+    Locked(SmallVec<Target, 2>),
     /// It needs a later proposal, because the last change of the key is too new: a transaction's entry is not applied, or the waiters
     /// of the key are not woken.
     Unapplied,
@@ -68,7 +68,7 @@ pub enum Obstacle {
 #[derive(Default)]
 pub struct Locks {
     holders: BTreeMap<TransactionId, Holder>,
-    held: BTreeMap<Target, SmallVec<[TransactionId; 1]>>,
+    held: BTreeMap<Target, SmallVec<TransactionId, 1>>,
     /// The oldest request that waits for each target. Younger transactions queue behind it, or readers could starve a writer.
     wanted: BTreeMap<Target, Age>,
     /// The revision of the last write of a transaction to each target, until it is applied.
@@ -139,7 +139,7 @@ impl Locks {
 
     /// Lets a request use some targets at once, if it may take the locks that are in its way.
     pub fn clear_way(&mut self, targets: &[Target], contender: Contender) -> bool {
-        let mut in_the_way = SmallVec::<[TransactionId; 2]>::new();
+        let mut in_the_way = SmallVec::<TransactionId, 2>::new();
         for id in targets.iter().flat_map(|target| self.holders_of(*target)) {
             let holder = self.holders.get(&id).expect("each lock has its holder");
             if Some(id) == contender.id || holder.mode == Mode::Shared && contender.mode == Mode::Shared {

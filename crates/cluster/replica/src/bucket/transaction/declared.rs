@@ -55,18 +55,12 @@ impl Transaction<'_> {
         let reads = self.read_declared(bucket, address, uses, &read_memory)?;
         let records = reads.decode(bucket)?;
         let mut records = records.as_slice();
-        let mut keys = SmallVec::<[_; 1]>::new();
+        let mut keys = SmallVec::<_, 1>::new();
         for used in &uses.keys {
             let header = records.split_off_first().expect("each header was read");
             let members = records.split_off(..used.subkeys.len()).expect("each member was read");
             let mut key = DeclaredKey { header, used, members, witness: None, is_whole: used.is_whole };
-            self.prepare(
-                bucket,
-                &mut key,
-                address,
-                Some(runner.indexer).filter(|_| !uses.reconciles),
-                now_ms,
-            )?;
+            self.prepare(bucket, &mut key, address, (!uses.reconciles).then_some(runner.indexer), now_ms)?;
             keys.push(key);
         }
 

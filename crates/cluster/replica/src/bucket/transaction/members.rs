@@ -66,7 +66,7 @@ impl<'w> MemberWriter<'w, '_> {
         }
         let bucket = self.bucket;
         let mut room = if keys.iter().any(|key| key.is_cleared) { room_beside(&keys) } else { 0 };
-        let mut removals = SmallVec::<[_; 1]>::new();
+        let mut removals = SmallVec::<_, 1>::new();
         // The timestamp must follow that of every replaced write, so all reads come first.
         let mut unnamed = ReadSet::default();
         for key in &mut keys {

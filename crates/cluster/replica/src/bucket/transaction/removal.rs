@@ -89,7 +89,7 @@ impl HeldMembers<'_> {
                 false => is_announced(cell, self.header),
             };
             if is_removed {
-                subkeys.push(Subkey::from_slice(subkey));
+                subkeys.push(Subkey::from(subkey));
                 bytes += self.name.len() + subkey.len() + CELL_BYTES;
                 fits = bytes <= *room && subkeys.len() <= SINGLE_REMOVALS_MAX;
             }

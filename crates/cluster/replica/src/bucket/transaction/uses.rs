@@ -14,7 +14,7 @@ use crate::failure::stored;
 #[derive(Clone, Debug, Default)]
 pub struct Uses {
     /// In the order of their names.
-    pub(super) keys: SmallVec<[UsedKey; 1]>,
+    pub(super) keys: SmallVec<UsedKey, 1>,
     /// Whether its only work is to make the header of its key agree with the members.
     pub reconciles: bool,
     /// For that work: the time by which the slowest cluster is behind. A field counts until it has expired there too.
@@ -75,7 +75,7 @@ impl Uses {
     #[must_use]
     pub fn to_reconcile(name: Bytes, clock_lead_ms: u64) -> Self {
         let key = UsedKey { name, is_whole: true, ..UsedKey::default() };
-        Self { keys: SmallVec::from_buf([key]), reconciles: true, clock_lead_ms }
+        Self { keys: SmallVec::inline([key]), reconciles: true, clock_lead_ms }
     }
 
     /// Adds a header without any members.

@@ -78,7 +78,7 @@ impl TransactionItem {
     /// A single request on the header of the key at this position.
     #[inline]
     pub(crate) fn single(position: Position, operation: Box<dyn Operation>) -> Box<Self> {
-        Self::new(position, Steps::from_buf([operation]), None)
+        Self::new(position, Steps::inline([operation]), None)
     }
 
     pub(crate) fn of_steps(
@@ -126,7 +126,7 @@ impl TransactionItem {
         let start = bytes.len();
         put_part(bytes, |bytes| {
             if let Some(transaction) = &self.transaction {
-                postcard::to_io(&(&transaction.conditions, &transaction.conditions.ttl_starts), bytes)
+                postcard::to_extend(&(&transaction.conditions, &transaction.conditions.ttl_starts), bytes)
                     .expect("conditions are plain data");
             }
             Ok(())

@@ -25,7 +25,7 @@ enum Step {
     /// Puts `removed` back in place of `inserted`.
     Edit {
         inserted: Range<usize>,
-        removed: SmallVec<[u8; 24]>,
+        removed: SmallVec<u8, 24>,
     },
     Whole(Content),
 }
@@ -76,7 +76,7 @@ impl PageCache {
     pub(in crate::keyspace) fn save(&mut self, key: KeyId) {
         let key = self.keys.get_mut(key.0).expect("the key is cached");
         let mut kept = key.saved;
-        let mut uncovered = SmallVec::<[PageId; 4]>::new();
+        let mut uncovered = SmallVec::<PageId, 4>::new();
         for at in key.saved..key.undo.len() {
             let Some(undo) = key.undo.get(at) else { break };
             let page = self.pages.get_mut(undo.page.0).expect("an edited page stays");
@@ -131,7 +131,7 @@ impl PageCache {
     pub(in crate::keyspace) fn changes(&mut self, key: KeyId) -> Vec<PageId> {
         self.revert_unsaved(key);
         let undo = self.keys.get(key.0).map_or(&[][..], |key| &key.undo);
-        let mut pages: SmallVec<[_; 16]> =
+        let mut pages: SmallVec<_, 16> =
             undo.iter().map(|undo| (self.page(undo.page).number, undo.page)).collect();
         pages.sort_unstable_by_key(|(number, _)| *number);
         pages.dedup();
@@ -145,7 +145,7 @@ impl PageCache {
         match page.value().and_then(|value| value.get(replaced.clone())) {
             Some(removed) if page.undo_counts.unsaved < ENTRIES_MAX => {
                 let inserted = replaced.start..replaced.start + length;
-                let step = Step::Edit { inserted, removed: SmallVec::from_slice(removed) };
+                let step = Step::Edit { inserted, removed: SmallVec::from(removed) };
                 page.undo_counts.unsaved += 1;
                 self.push_undo(id, step);
             }

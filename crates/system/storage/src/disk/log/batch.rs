@@ -24,7 +24,7 @@ pub(super) struct Batch {
     pub(super) bytes: Vec<u8>,
     header: Header,
     /// The sections of its Raft entries within the frame.
-    pub(super) entries: SmallVec<[Range<usize>; 2]>,
+    pub(super) entries: SmallVec<Range<usize>, 2>,
 }
 
 impl Batch {
@@ -114,7 +114,7 @@ pub(in crate::disk) fn open<'b>(section: &'b [u8], seal: Option<&Seal>) -> Optio
 }
 
 /// The writes of a section in clear. `None` if one is corrupt.
-pub(in crate::disk) fn writes(mut section: &[u8]) -> Option<SmallVec<[Write<'_>; 4]>> {
+pub(in crate::disk) fn writes(mut section: &[u8]) -> Option<SmallVec<Write<'_>, 4>> {
     let mut writes = SmallVec::new();
     while !section.is_empty() {
         let (key_bytes, rest) = section.split_first_chunk()?;

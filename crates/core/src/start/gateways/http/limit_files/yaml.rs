@@ -52,24 +52,28 @@ struct Size {
 impl Reader {
     fn take(&mut self, event: Event<'_>) -> anyhow::Result<()> {
         let (value, anchor) = match event {
-            Event::Scalar(text, style, anchor, _) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, .. } => {
                 self.size.add(text.len(), self.open.len())?;
-                let is_null =
-                    style == ScalarStyle::Plain && ["", "~", "null", "Null", "NULL"].contains(&&*text);
+                let is_null = matches!(style, ScalarStyle::Plain { .. })
+                    && ["", "~", "null", "Null", "NULL"].contains(&&*text);
                 (if is_null { Value::Null } else { Value::String(text.into_owned()) }, anchor)
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let value = self.anchors.get(&anchor).context("an alias is inside of its own anchor")?;
                 self.size.add_copy(value, self.open.len())?;
                 (value.clone(), 0)
             }
-            Event::SequenceStart(_, anchor, _) | Event::MappingStart(_, anchor, _) => {
+            Event::SequenceStart { anchor_id: anchor, .. }
+            | Event::MappingStart { anchor_id: anchor, .. } => {
                 self.open.push(Open { items: Vec::new(), anchor });
                 return self.size.add(0, self.open.len());
             }
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Open { items, anchor } = self.open.pop().context("nothing is open that could end")?;
-                (if event == Event::MappingEnd { map(items)? } else { Value::Array(items) }, anchor)
+                (
+                    if matches!(event, Event::MappingEnd { .. }) { map(items)? } else { Value::Array(items) },
+                    anchor,
+                )
             }
             _ => return Ok(()),
         };

@@ -98,7 +98,7 @@ def test_concurrent_and_repeated_transfers_survive_kills(earning: Cluster) -> No
     def settle(user: str, order: dict[str, Any]) -> Any:
         try:
             status, answer = pay(random.choice(earning.nodes), login(user), order)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         assert status in (200, 409, 429, 503, 504), answer
         return status in (200, 409) and answer

@@ -174,7 +174,7 @@ def test_children_end_with_a_killed_holder_in_the_foreground(cluster):
 def has_ended(process):
     try:
         return "State:\tZ" in pathlib.Path(f"/proc/{process}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

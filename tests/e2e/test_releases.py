@@ -5,10 +5,10 @@ import json
 import pathlib
 import re
 import subprocess
+import tomllib
 
 import pytest
 import redis
-import tomllib
 
 from conftest import BINARY, COMMAND_TIMEOUT, Node, http, slipring, wait_until
 from test_grpc import grpcurl, text

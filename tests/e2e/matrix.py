@@ -68,7 +68,8 @@ CLIENTS = {
     "go-redis-9.18": Client(BUILT / "go-redis-9.18"),
     "go-redis-9.24": Client(BUILT / "go-redis-9.24"),
     "redis-rs-1": Client(BUILT / "redis-rs" / "release" / "redis-rs-steps", not_in_clusters=["multi"], has_tls=False),
-    "ioredis-5": node("ioredis.js"),
+    "ioredis-5": node("ioredis.js", "ioredis"),
+    "ioredis-6": node("ioredis.js", "ioredis6"),
     "node-redis-4": node("node-redis.js", "redis4"),
     "node-redis-5": node("node-redis.js", "redis5"),
     "node-redis-6": node("node-redis.js", "redis6"),
@@ -103,7 +104,7 @@ class Program:
     def __init__(self, name, mode, addresses, database=0, variables=None):
         client = (CLIENTS | PARTIAL)[name]
         if name.startswith("go-") and not shutil.which(client.command[0]):
-            pytest.skip(f"{name} is not installed; `cargo xtask clients` needs Go 1.21 or later for it")
+            pytest.skip(f"{name} is not installed; `cargo xtask clients` needs Go 1.27 or later for it")
         command = [*client.command, mode, ",".join(addresses), str(database)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
                                         env={**os.environ, **client.variables, **(variables or {})})

@@ -1,7 +1,8 @@
 // connect-redis below Express: visits with cookies, a logout, and the methods for all sessions.
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
-const { RedisStore } = require("connect-redis");
+// The package exports only to `import`, which ignores NODE_PATH. By its path, `require` loads it too.
+const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis`);
 const express = require("express");
 const session = require("express-session");
 const { createClient } = require("redis");

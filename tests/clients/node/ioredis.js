@@ -1,10 +1,10 @@
 // The steps in ioredis.
 "use strict";
 
-const Redis = require("ioredis");
 const { passwords, secure, serve } = require("./serve.js");
 
-const [mode, addresses, database] = process.argv.slice(2);
+const [library, mode, addresses, database] = process.argv.slice(2);
+const Redis = require(library);
 const nodes = addresses.split(",").map((address) => {
   const [host, port] = address.split(":");
   return { host, port: Number(port) };

@@ -2,7 +2,7 @@
 "use strict";
 
 const http = require("node:http");
-const { RedisStore } = require("connect-redis");
+const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis`);
 const session = require("express-session");
 const { createClient } = require("redis");
 

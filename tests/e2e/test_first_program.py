@@ -48,7 +48,7 @@ def test_program_prints_what_its_page_says(page, node, tmp_path, client):
     language, file, command = PROGRAMS[client]
     if language == "go":
         if not (BUILT / client).exists():
-            pytest.skip(f"{client} is not installed; `cargo xtask clients` needs Go 1.21 or later for it")
+            pytest.skip(f"{client} is not installed; `cargo xtask clients` needs Go 1.27 or later for it")
         for name in ("go.mod", "go.sum"):
             shutil.copy(SOURCES / "go-redis" / name, tmp_path)
     if language == "javascript":

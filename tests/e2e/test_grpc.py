@@ -111,7 +111,7 @@ def alone(tmp_path_factory):
 
 def grpcurl(node, *arguments, data=None, check=True):
     if not GRPCURL.exists():
-        pytest.skip("grpcurl is not there: `cargo xtask e2e` installs it with micromamba or Go 1.21")
+        pytest.skip("grpcurl is not there: `cargo xtask e2e` installs it with micromamba or Go 1.27")
     options = ["-d", json.dumps(data)] if data is not None else []
     command = [GRPCURL, "-plaintext", *options, node.http, *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT)

@@ -1,5 +1,5 @@
 module slipring/logcheck
 
-go 1.19
+go 1.27.0
 
-require golang.org/x/mod v0.17.0
+require golang.org/x/mod v0.44.0

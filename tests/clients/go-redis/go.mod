@@ -1,6 +1,6 @@
 module slipring/clients/go-redis
 
-go 1.21
+go 1.27.0
 
 require github.com/redis/go-redis/v9 v9.18.0
 

@@ -341,12 +341,12 @@ pub fn go() -> Result<()> {
     packages(GO)
 }
 
-/// Fails with [`MissingTool`] unless Go can build current libraries. Debian 12 has Go 1.19.
+/// Fails with [`MissingTool`] unless Go can build the modules in `tests`. Debian 12 has Go 1.19.
 pub fn recent_go() -> Result<()> {
-    // Go lists a tag for each version that it includes. From 1.21 on, it fetches the version that a module requires.
+    // Go lists a tag for each version that it includes.
     let tags = output("go", &["list", "-f", "{{context.ReleaseTags}}", "runtime"]).unwrap_or_default();
-    if !tags.contains("go1.21") {
-        bail!(MissingTool("Go 1.21 or later is not installed".to_owned()));
+    if !tags.contains("go1.27") {
+        bail!(MissingTool("Go 1.27 or later is not installed".to_owned()));
     }
     Ok(())
 }

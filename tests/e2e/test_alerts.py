@@ -256,7 +256,8 @@ def test_wrong_clock_fires_its_alert():
 
 def test_panic_fires_its_alert_after_a_restart(tmp_path):
     library, trigger = tmp_path / "failing_clock.so", tmp_path / "fail"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("failing_clock.c")], check=True)
+    source = Path(__file__).with_name("failing_clock.c")
+    subprocess.run(["cc", "-std=c23", "-shared", "-fPIC", "-o", library, source], check=True)
     with running(tmp_path, LD_PRELOAD=str(library), FAILING_CLOCK=str(trigger)) as node:
         history = History(node)
         trigger.touch()

@@ -130,7 +130,7 @@ impl Language {
         match self {
             Self::Shell => run_with(&tools::SHELLCHECK.install()?, &files, &[]),
             Self::C => {
-                let options = vec!["-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Werror"];
+                let options = vec!["-std=c23", "-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Werror"];
                 run_with("cc", &[options, files].concat(), &[])
             }
             Self::Go => go(&files),

@@ -1,7 +1,7 @@
 # Builds from the root of the repository:
 #   docker build -t slipring -f packaging/container/Dockerfile .
 # The release workflow replaces this stage by a folder with /usr/local/bin/slipring and /empty.
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 # Sources of addresses that need a feature; see docs/operate/discovery.md.

@@ -86,6 +86,6 @@ mod tests {
             assert!(ranges.into_iter().flatten().eq(0..SLOT_COUNT));
         }
         let slot = Slot::of(b"team").0;
-        assert_eq!(KeyFilter::prefix("{team}a").slots(8), [slot..=slot]);
+        assert_eq!(KeyFilter::prefix("{team}a").slots(8), std::slice::from_ref(&(slot..=slot)));
     }
 }

@@ -252,6 +252,15 @@ def test_shard_rejects_single_commands_of_a_batch_without_more_commits(cluster, 
         assert total(cluster, "shard_entries_total") - before < 15
 
 
+def test_deletion_makes_no_room_for_earlier_writes_of_its_pipeline(cluster):
+    wire = Wire(cluster.nodes[0].redis_port, strong.create(cluster, "full", "max_bytes=1MiB"))
+    for number in range(11):
+        assert wire.ask("SET", number, "v" * 100_000) == OK
+    assert error_of(wire.ask("SET", "lone", 1)).startswith("OOM")
+    replies = pipeline(wire, [["MSET", "x", 1, "y", 1], ["RPUSH", "l", 1], ["DEL", 3, 4], ["SET", "z", 1]])
+    assert [error_of(reply)[:3] for reply in replies[:2]] == ["OOM", "OOM"] and replies[2:] == [2, OK]
+
+
 @pytest.mark.parametrize("kind", ["default", "strong", "sharded"])
 def test_mixed_pipeline_on_many_tags_replies_as_redis_does(cluster, numbers, redis_7_4, kind):
     templates = [

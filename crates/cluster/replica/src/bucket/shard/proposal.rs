@@ -576,9 +576,8 @@ impl<'b> Proposal<'b> {
         let mut transaction = Transaction::begin(self.base, self.partition, self.writes);
         let result = run(&mut transaction)?;
         if let Some(allowance) = &self.allowance {
-            // One command may cross the limit. If several do that, they run again one by one, and the later ones are rejected.
-            let own_growth = if self.is_divisible { transaction.demand.net_bytes().cast_signed() } else { 0 };
-            let checked = allowance.check(mark.growth + own_growth, &transaction.demand, self.purpose);
+            let check = if self.is_divisible { Allowance::check_shared } else { Allowance::check };
+            let checked = check(allowance, mark.growth, &transaction.demand, self.purpose);
             // The size includes the entries in flight.
             checked.inspect_err(|_| self.base.see_all())?;
         }

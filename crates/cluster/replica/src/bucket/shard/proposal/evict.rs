@@ -55,6 +55,16 @@ pub struct KeySample {
 }
 
 impl Allowance {
+    /// Checks the changes of several commands in one transaction. If it fails, they run again one by one.
+    ///
+    /// Only one command may cross the limit, and a later deletion must not make room for an earlier write.
+    pub(super) fn check_shared(&self, growth: i64, demand: &Demand, purpose: Purpose) -> Result<(), Error> {
+        if growth > self.growth_max && purpose == Purpose::Write {
+            return Err(Error::over_limit("the bucket is full"));
+        }
+        self.check(growth + demand.net_bytes().cast_signed(), demand, purpose)
+    }
+
     /// Checks the changes of one request, which follow a growth of the proposal. As in Redis, a request may cross the limit.
     pub(super) fn check(&self, growth: i64, demand: &Demand, purpose: Purpose) -> Result<(), Error> {
         if demand.net_bytes() > self.request_bytes_max {

@@ -27,7 +27,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
         Body::Size(size) => host.sizes.note(shard.id, size),
         Body::Transactions(notice) => shard.post(Event::Transactions(notice)),
         Body::Wake { number, name } => {
-            if !host.wake_ups.wake(number, &name) {
+            if !shard.wake_client(number, &name) {
                 host.send(from, shard.id, &Body::Unwoken { name });
             }
         }

@@ -8,6 +8,7 @@ mod slot;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, Moment, Room, limits};
 use slipring_raft::EntryId;
@@ -273,6 +274,18 @@ impl Shard {
             Some(leader) => _ = self.host.send(leader.node, self.id, message),
             None => {}
         }
+    }
+
+    /// Wakes a client of this node for a change of the key with this name. Returns `false` if the client waits no more.
+    pub(crate) fn wake_client(&self, number: u64, name: &[u8]) -> bool {
+        // After a split, the clients of the halves ask again by themselves.
+        let shard = Weak::clone(&self.handle);
+        let pass_on = move |name: Bytes| {
+            if let Some(shard) = shard.upgrade() {
+                shard.tell_leader(Event::Unwoken(name.clone()), &Body::Unwoken { name });
+            }
+        };
+        self.host.wake_ups.wake(number, name, Box::new(pass_on))
     }
 
     /// Passes a tick to the replica, or speaks for it if it has not taken the last one. A busy replica reads no messages, so more

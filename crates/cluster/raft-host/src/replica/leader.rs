@@ -251,7 +251,7 @@ impl Leader {
     pub(super) fn wake(&mut self, ctx: &ReplicaContext<'_>, name: &Bytes, has_value: bool) {
         let host = &ctx.shard.host;
         let reaches = |waiter: &Waiter| match waiter.node == ctx.local.me {
-            true => host.wake_ups.wake(waiter.number, name),
+            true => ctx.shard.wake_client(waiter.number, name),
             false => host.send(
                 waiter.node,
                 ctx.shard.id,

@@ -18,11 +18,8 @@ use slipring_requests::Held;
 use slipring_service::ledger::{ShardWrites, TransactionId};
 
 use super::settle::finish;
-use super::shard_at;
 use crate::host::ShardHost;
-use crate::message::Body;
-use crate::queues::Event;
-use crate::shard::{BucketShards, Shard, latest};
+use crate::shard::{BucketShards, Shard};
 use crate::step::{Action, KeyWait, Reading, Step, StepAnswer};
 
 /// A transaction has one time, that of its slowest shard. It sets no deadline in a shard that is further ahead than this.
@@ -341,13 +338,8 @@ impl Attempt {
             for name in wait.names {
                 names.entry(Position::of(&name).shard(self.shards.len() as u8)).or_default().push(name);
             }
-            if wait.is_exclusive && names.len() > 1 {
-                let shards = Arc::clone(&self.shards);
-                let pass_on = move |name: Bytes| {
-                    shard_at(latest(&shards), Position::of(&name))
-                        .tell_leader(Event::Unwoken(name.clone()), &Body::Unwoken { name });
-                };
-                host_of(&self.shards).wake_ups.spread(wait.waiter.number, Box::new(pass_on));
+            if names.len() > 1 {
+                host_of(&self.shards).wake_ups.spread(wait.waiter.number);
             }
             for (number, names) in names {
                 divided.entry(number).or_default().push(KeyWait {

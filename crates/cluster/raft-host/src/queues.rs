@@ -38,7 +38,7 @@ pub(crate) enum Event {
     Polled(Vec<slipring_raft::PolledLog>),
     NoticePauseEnded,
     Disconnected(NodeId),
-    /// The waiter that a change of this key has woken was gone.
+    /// The waiter that a change of this key has woken was gone, or has left without its data.
     Unwoken(Bytes),
     Transactions(Notice),
 }
@@ -125,6 +125,12 @@ impl Queues {
 
     pub(crate) fn waiting(&self) -> usize {
         self.reads.len() + self.writes.len() + self.parked.len()
+    }
+
+    /// Whether a job has not run, or waits for a round.
+    #[inline]
+    pub(crate) fn has_unconfirmed(&self) -> bool {
+        self.waiting() > 0 || self.ran.iter().any(|(proof, _)| matches!(proof, Proof::ReadIndex { .. }))
     }
 
     /// Whether reads wait, and whether writes do.

@@ -227,12 +227,12 @@ impl Replica {
     pub(crate) fn advance(&mut self, ctx: &ReplicaContext<'_>) -> Result<bool, Error> {
         assert!(self.unstored.is_empty() && self.unsent.is_empty(), "the last step has ended");
         self.failure.take().map_or(Ok(()), Err)?;
-        self.take_inputs(ctx)?;
+        let has_ticked = self.take_inputs(ctx)?;
         let stored_until = self.take_effects(ctx);
         let mut answers = ctx.shard.answers();
         answers.commit = self.raft.commit();
         let applied_before = self.raft.applied().0;
-        let mut has_more = self.apply(ctx, stored_until, &mut answers)?;
+        let mut has_more = self.apply(ctx, stored_until, has_ticked, &mut answers)?;
         // A new leader serves only once it has applied all earlier terms, and a former one must confirm no read.
         self.follow_role(ctx, &mut answers);
         if let Some(leader) = &mut self.leader {
@@ -269,7 +269,7 @@ impl Replica {
         // The flush may have ended the lead.
         self.follow_role(ctx, &mut answers);
         let (mut has_more, mut awaits_spacing) = (false, false);
-        if let Some(leader) = &self.leader {
+        if let Some(leader) = self.leader.as_ref().filter(|_| ctx.shard.queues.lock().has_unconfirmed()) {
             // The only voter confirms its own rounds at once.
             has_more = leader.answer_confirmed(ctx, &self.raft, &mut answers)
                 && ctx.shard.queues.lock().waiting() > 0;
@@ -287,12 +287,17 @@ impl Replica {
         }
     }
 
-    /// Passes all that has happened since the last step to the machine.
-    fn take_inputs(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+    /// Passes all that has happened since the last step to the machine. Returns whether the timer has ticked.
+    fn take_inputs(&mut self, ctx: &ReplicaContext<'_>) -> Result<bool, Error> {
         let is_synced = self.sync.take_ended()?;
         let mut queues = ctx.shard.queues.lock();
         let sleeping = queues.sleeping.take();
-        let mut events = queues.events.replace(std::mem::take(&mut self.events)).unwrap_or_default();
+        let queued = queues.events.get_or_insert_default();
+        let mut events = if queued.is_empty() {
+            Vec::new()
+        } else {
+            std::mem::replace(queued, std::mem::take(&mut self.events))
+        };
         drop(queues);
         // The ticks of the sleep come before anything that has ended it.
         let has_slept = self.wake(ctx, sleeping);
@@ -317,14 +322,16 @@ impl Replica {
             events.clear();
             self.input(Input::Suspended);
         }
-        events.shrink_to(EVENTS_KEPT);
-        self.events = events;
+        if events.capacity() > 0 {
+            events.shrink_to(EVENTS_KEPT);
+            self.events = events;
+        }
         self.renew_keepalive(ctx, has_ticked || has_slept);
         // The last step has ended with a count.
         if has_news {
             self.raft.count_answers();
         }
-        Ok(())
+        Ok(has_ticked || has_slept)
     }
 
     /// Whether its next step may copy or apply so much that other shards should not wait for it.

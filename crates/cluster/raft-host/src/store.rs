@@ -245,7 +245,9 @@ impl Batch {
     }
 
     pub(crate) fn writes(&self) -> SmallVec<Write<'_>, 4> {
-        self.iter().collect()
+        let mut writes = SmallVec::new();
+        self.iter().for_each(|write| writes.push(write));
+        writes
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Write<'_>> {

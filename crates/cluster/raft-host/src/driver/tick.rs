@@ -62,7 +62,7 @@ pub(super) fn run(host: &ShardHost, shards: &[Arc<Shard>], place: Place, duties:
     let outbox = RefCell::new(Outbox::new(&view));
     let began = host.local.now();
     let mut now = began;
-    let mut stepping = SmallVec::<Stepping<'_>, 2>::new();
+    let mut stepping = Vec::with_capacity(shards.len());
     for (at, shard) in shards.iter().enumerate() {
         if now.since(began) > TIME_SLICE {
             shard.wake_replica();
@@ -145,9 +145,10 @@ fn is_needed(shard: &Shard, replica: &Replica, view: &View) -> bool {
 
 /// Stores the effects of all replicas with one write to the WAL.
 fn append(host: &ShardHost, stepping: &[Stepping<'_>]) -> Result<(), Error> {
-    let batches =
-        stepping.iter().filter_map(|stepping| stepping.slot.replica.as_ref()).map(Replica::unstored);
-    let writes: SmallVec<_, 4> = batches.flat_map(|batch| batch.iter()).collect();
+    let mut writes = SmallVec::<_, 4>::new();
+    for replica in stepping.iter().filter_map(|stepping| stepping.slot.replica.as_ref()) {
+        replica.unstored().iter().for_each(|write| writes.push(write));
+    }
     if writes.is_empty() {
         return Ok(());
     }

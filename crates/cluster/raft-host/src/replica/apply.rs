@@ -66,6 +66,7 @@ impl Replica {
         &mut self,
         ctx: &ReplicaContext<'_>,
         stored_until: u64,
+        has_ticked: bool,
         answers: &mut Answers<'_>,
     ) -> Result<bool, Error> {
         let (began, is_paused) =
@@ -74,7 +75,8 @@ impl Replica {
             // The log or the state on disk is behind the machine, so nothing else may be written before this step's append.
             return Ok(true);
         }
-        if self.room_for_log(ctx) == Room::Scarce {
+        // Each applied entry shortens the log by itself.
+        if has_ticked && self.room_for_log(ctx) == Room::Scarce {
             self.shorten_log(ctx)?;
         }
         loop {

@@ -139,7 +139,7 @@ impl Replica {
         self.raft.commit_alone();
         self.paused_ticks = 0;
         let applied = (|| {
-            while self.apply(ctx, u64::MAX, &mut ctx.shard.answers())? {}
+            while self.apply(ctx, u64::MAX, false, &mut ctx.shard.answers())? {}
             if self.raft.applied().0 != self.raft.log().last() {
                 return Err(Error::unavailable("the partitions were just split"));
             }

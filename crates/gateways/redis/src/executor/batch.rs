@@ -194,6 +194,12 @@ impl Batch {
         self.entries().iter().map(reach_of).find(|reach| *reach != Reach::AnyShard).unwrap_or_default()
     }
 
+    /// The position of the only key of its first command, if that is known.
+    #[inline]
+    pub(crate) fn first_position(&self) -> Option<Position> {
+        self.all.entries.get(self.range.start)?.call.position
+    }
+
     pub(crate) fn has_script(&self) -> bool {
         self.entries().iter().any(|entry| entry.call.is_script())
     }

@@ -315,7 +315,7 @@ impl Session {
             begin_sequence(&mut pipeline.requests);
         }
         let arrival = &pipeline.requests.arrival();
-        let position = commands.requests().next().and_then(|first| first.call.position);
+        let position = commands.first_position();
         let address = Address {
             arrival,
             bucket: self.bucket,

@@ -10,9 +10,10 @@ use slipring_service::keyspace::Reach;
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
 
+use super::batches::BatchId;
 use super::pipeline::Source;
 use super::pushes::ScriptTrace;
-use super::rules::Place;
+use super::rules::{KeyGroup, Place};
 use super::{SMALL_BYTES, Session, copy, login};
 use crate::commands::keyspace::{buckets_of_flushall, clear_buckets};
 use crate::executor;
@@ -89,7 +90,19 @@ impl Session {
     pub(super) fn execute(&mut self, command: &mut Parsed) {
         let call =
             CallKind { position: command.position, ..self.call_for(command.spec, &command.words, None) };
-        self.submit(command.spec, &mut command.words, call);
+        match (command.position, command.words.get(1)) {
+            (Some(position), Some(key))
+                if self.rules.has_pages
+                    && self.transaction.collected.is_none()
+                    && key.len() <= limits::KEY_BYTES_MAX =>
+            {
+                let group = self.rules.grouping.group_at(position.slot());
+                let mut call = CallKind { reach: self.reach_of(false), ..call };
+                let id = self.join_batch(command.spec, group, &[key], &mut call);
+                self.defer_to_batch(id, call, &mut command.words);
+            }
+            _ => self.submit(command.spec, &mut command.words, call),
+        }
         if command.is_hot {
             self.pipeline.batches.mark_hot();
         }
@@ -128,22 +141,35 @@ impl Session {
         if first_key.is_some_and(|key| key.len() > limits::KEY_BYTES_MAX) {
             return self.writer.error("ERR the key is longer than 4096 bytes");
         }
-        let group = self.pipeline.in_flight.spread.home().unwrap_or(place.group);
-        if group != place.group {
+        let id = self.join_batch(spec, place.group, &named, &mut call);
+        drop(named);
+        self.defer_to_batch(id, call, words);
+    }
+
+    /// Finds the batch for a command with these keys, and notes them as busy.
+    #[inline(always)]
+    fn join_batch(&mut self, spec: &Spec, own: KeyGroup, named: &[&Bytes], call: &mut CallKind) -> BatchId {
+        let group = self.pipeline.in_flight.spread.home().unwrap_or(own);
+        if group != own {
             call.reach = Reach::SeveralShards;
         }
-        let id = self.batch_for(group, first_key, &call);
+        let id = self.batch_for(group, named.first().copied(), call);
         let destination = self.destination(spec);
         let in_flight = &mut self.pipeline.in_flight;
-        for key in &named {
+        for key in named {
             in_flight.add(destination, key, Some(id));
         }
         if named.is_empty() {
             // A script without keys runs at the place of the empty key.
             in_flight.add(destination, &[], Some(id));
         }
-        in_flight.is_sealed |= spec.has_hidden_keys() && !destination.is_ordered;
-        drop(named);
+        in_flight.is_sealed |= !destination.is_ordered && spec.has_hidden_keys();
+        id
+    }
+
+    #[inline(always)]
+    fn defer_to_batch(&mut self, id: BatchId, call: CallKind, words: &mut Command) {
+        let is_write = !call.is_read;
         let index = self.pipeline.batches.push(id, call, words.drain(..));
         self.pipeline.defer(Source::Batch { id, index, is_write });
     }

@@ -95,6 +95,7 @@ impl Staleness {
     }
 
     /// As [`Self::check_write`], for a batch.
+    #[inline]
     pub(super) fn check_batch(&self, node: &Node, batch: &Batch) -> Result<(), Error> {
         if batch.is_read() { Ok(()) } else { self.check_write(node) }
     }

@@ -21,7 +21,8 @@ const PAGE: &str = "docs/develop/instructions.md";
 /// The growth that fails the run.
 const GROWTH_PERCENT_MAX: f64 = 15.0;
 /// The functions of the allocator that return new memory.
-const ALLOCATING: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+const ALLOCATING: [&str; 6] =
+    ["mi_malloc", "mi_zalloc", "mi_realloc", "mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 /// The first writes also prepare connections and memory, and records grow by a byte after 127 writes to their partition.
 const WARM_UPS: usize = 3;
 
@@ -121,6 +122,7 @@ fn take_dumps(server: &Server, seconds: f64) -> Result<Counts> {
         }
     }
     ensure!(counts.instructions > 0.0, "valgrind has counted nothing");
+    ensure!(counts.allocations > 0.0, "valgrind has seen no allocation; update the names in `ALLOCATING`");
     Ok(counts)
 }
 

@@ -40,9 +40,9 @@ const CALLGRIND: [&str; 17] = [
     // No setting slows the ticks of the layout group, the search for leftovers of moves, or the scans of a shard's leader.
     // They are most of the background work, and the scans come in bursts, so the count pauses inside them. These options
     // disable the count elsewhere, unless the last one follows them.
-    "--toggle-collect=openraft::core::raft_core::RaftCore*::main::{{closure}}",
-    "--toggle-collect=*HeldPartitions::leftovers",
-    "--toggle-collect=*ShardState::brief_page",
+    "--toggle-collect=<openraft::core::raft_core::RaftCore*>::main::{closure#0}",
+    "--toggle-collect=*HeldPartitions>::leftovers",
+    "--toggle-collect=*ShardState>::brief_page",
     "--toggle-collect=*pages::sum_of",
     "--collect-atstart=yes",
 ];

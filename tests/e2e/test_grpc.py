@@ -402,6 +402,21 @@ def test_what_is_no_grpc_is_told_so(alone):
     client.close()
 
 
+@pytest.mark.parametrize("first", [14, 18, 23])
+def test_preface_may_arrive_in_pieces(alone, first):
+    said = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\x04\0\0\0\0\0"
+    host, port = alone.http.rsplit(":", 1)
+    with socket.create_connection((host, int(port)), timeout=PATIENCE) as connection:
+        connection.sendall(said[:first])
+        assert connection.recv(4, socket.MSG_WAITALL)[3] == 4, "the server's settings"
+        connection.sendall(said[first:])
+        acknowledgement, received = b"\0\0\0\x04\x01\0\0\0\0", b""
+        while acknowledgement not in received:
+            piece = connection.recv(4096)
+            assert piece, received
+            received += piece
+
+
 def test_garbage_on_the_port_is_no_harm(alone):
     before, chance = alone.resident_bytes(), random.Random(11)
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

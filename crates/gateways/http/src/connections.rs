@@ -24,7 +24,7 @@ const HEAD_TIME: Duration = Duration::from_secs(10);
 /// or 75 s. This limit is longer, so that the client closes first and loses no request.
 const IDLE_TIME: Duration = Duration::from_secs(90);
 /// The first bytes of an HTTP/2 connection.
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
+pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
 /// The connections of one port.
 pub(super) struct Connections {

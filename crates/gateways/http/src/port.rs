@@ -17,7 +17,7 @@ use slipring_transport::keep_alive;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 
-use super::connections::Connections;
+use super::connections::{Connections, HTTP2_PREFACE};
 use super::disconnection::{Disconnection, note_broken};
 use super::guard::Guard;
 use super::hosts::Hosts;
@@ -177,7 +177,11 @@ impl Port {
                 Err(error) => return tracing::debug!(%error, "a connection has not begun"),
             };
             guard.write_scope = write_scope;
-            let server = server(open.connection.is_reserve());
+            let mut server = server(open.connection.is_reserve());
+            // The server's own detection fails unless one read has the whole preface, and the first read is shorter.
+            if stream.buffer().starts_with(HTTP2_PREFACE) {
+                server = server.http2_only();
+            }
             let stream = TokioIo::new(TrackedStream::new(stream, Arc::clone(&open.connection)));
             let serving = server.serve_connection(stream, TowerToHyperService::new(guard));
             tokio::select! {

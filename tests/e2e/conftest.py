@@ -136,9 +136,10 @@ def freeze(process):
 
 
 def free_port():
-    """A free port. Returns each port only once."""
+    """A free port. Returns a port again only after all others."""
     while True:
         port = FREE_PORTS.pop()
+        FREE_PORTS.insert(0, port)
         try:
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                 with socket.socket(type=kind) as probe:
@@ -166,9 +167,7 @@ class Node:
 
     def launch(self):
         self.ready.unlink(missing_ok=True)
-        # On its own host, the node may let the system choose.
-        first = lambda: "0" if "--bind" in self.extra else str(free_port())
-        port = lambda address: address.rsplit(":", 1)[1] if address else first()
+        port = lambda address: address.rsplit(":", 1)[1] if address else str(free_port())
         command = [self.binary, "start", "--data", self.data, "--ready-file", self.ready, "--redis-port", port(self.redis),
                    "--http-port", port(self.http), "--peer-port", port(self.peer), *self.extra]
         command += ["--redis-cluster-port", port(self.redis_cluster)]

@@ -4,7 +4,6 @@
 //! applies to the rest of a response that is sent later. A response without an end, such as a subscription, ends when
 //! its user changes.
 
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -38,8 +37,8 @@ const ANONYMOUS: &str = "x-slipring-anonymous";
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The address of the client, as an extension of its requests.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ClientAddress(pub(super) IpAddr);
+#[derive(Clone, Debug)]
+pub(super) struct ClientAddress(pub(super) Arc<str>);
 
 /// Runs a request for the user that its `Authorization` names, or for the user `default`.
 pub(super) async fn identify(State(node): State<Node>, mut request: Request, next: Next) -> Response {
@@ -48,7 +47,7 @@ pub(super) async fn identify(State(node): State<Node>, mut request: Request, nex
         OPEN.contains(&path) || path.starts_with(OPEN_SERVICES) || path.starts_with(dashboard::FOLDER);
     let is_grpc = grpc::is_grpc(request.headers());
     let address =
-        request.extensions().get().map_or_else(String::new, |ClientAddress(address)| address.to_string());
+        request.extensions().get().map_or_else(Arc::default, |ClientAddress(address)| Arc::clone(address));
     let caller = match log_in(&node, request.headers(), &address).await {
         Ok(Some(caller)) => caller,
         // Without permissions.

@@ -141,7 +141,7 @@ async fn call(
     request: Request,
     next: Next,
 ) -> Response {
-    let measured = |request| measure_grpc(&node, request, next);
+    let measured = |request| measure_grpc(&node, request, |request| next.run(request));
     filter::pass(request, |request| {
         body::receive_whole((Internals::of(&node).client_memory(), &shapes), request, measured)
     })

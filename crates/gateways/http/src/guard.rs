@@ -50,6 +50,7 @@ pub(super) struct Guard {
     pub(super) arrived: IpAddr,
     /// The address of the client.
     pub(super) client: IpAddr,
+    pub(super) client_text: ClientAddress,
     pub(super) stopping: watch::Receiver<bool>,
 }
 
@@ -116,7 +117,8 @@ where
         let asked =
             Asked { client: self.client, method: request.method().clone(), uri: request.uri().clone() };
         let end = End { asked, origin, is_http1: request.version() < Version::HTTP_2, guard: self.clone() };
-        let verdict = self.write_scope.judge(&request, grpc::is_grpc(request.headers()));
+        let is_grpc = grpc::is_grpc(request.headers());
+        let verdict = self.write_scope.judge(&request, is_grpc);
         if let Some(refusal) = self.refusal(&request, verdict) {
             let body = request.into_body();
             return Box::pin(async move {
@@ -124,7 +126,7 @@ where
                 Ok(end.mark(refusal, is_whole).map(|body| Body::new(TrackedBody { body, _request: active })))
             });
         }
-        let (is_grpc, arrival) = (grpc::is_grpc(request.headers()), Arrival::default());
+        let arrival = Arrival::default();
         let request = request.map(|body| match body.is_end_stream() {
             true => {
                 arrival.note_whole();
@@ -133,7 +135,7 @@ where
             false => Body::new(PacedBody::new(body, arrival.clone())),
         });
         let mut request = request;
-        request.extensions_mut().insert(ClientAddress(self.client));
+        request.extensions_mut().insert(self.client_text.clone());
         request.extensions_mut().insert(Arc::clone(&self.connection));
         let answering = self.router.call(request);
         let responding = async move {

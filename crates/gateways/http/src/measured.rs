@@ -1,8 +1,7 @@
 //! Measures requests for the histograms of the node, and begins their traces. Reviews writes that have waited through a pause.
 
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, Method, StatusCode};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use slipring_node::{Gateway, Internals, Node, RequestGroup};
 use tokio::time::Instant;
@@ -33,7 +32,11 @@ const READING_METHODS: [&str; 4] = ["Get", "List", "Scan", "Watch"];
 pub struct MayWait(pub bool);
 
 /// Measures a request to an HTTP route.
-pub(super) async fn measure_http(State(node): State<Node>, request: Request, next: Next) -> Response {
+pub(super) async fn measure_http<F: Future<Output = Response>>(
+    node: &Node,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let path = request.uri().path();
     let group = match *request.method() {
         _ if path == "/" || OTHER_PATHS.iter().any(|start| path.starts_with(start)) => RequestGroup::Other,
@@ -44,11 +47,15 @@ pub(super) async fn measure_http(State(node): State<Node>, request: Request, nex
         Method::GET | Method::HEAD => RequestGroup::Read,
         _ => RequestGroup::Write,
     };
-    measure(&node, (Gateway::Http, group), request, next).await
+    measure(node, (Gateway::Http, group), request, next).await
 }
 
 /// Measures a call of a gRPC method.
-pub(super) async fn measure_grpc(node: &Node, request: Request, next: Next) -> Response {
+pub(super) async fn measure_grpc<F: Future<Output = Response>>(
+    node: &Node,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let path = request.uri().path();
     let method = path.rsplit('/').next().unwrap_or_default();
     let group = match READING_METHODS.iter().any(|word| method.starts_with(word)) {
@@ -59,7 +66,12 @@ pub(super) async fn measure_grpc(node: &Node, request: Request, next: Next) -> R
     measure(node, (Gateway::Grpc, group), request, next).await
 }
 
-async fn measure(node: &Node, of: (Gateway, RequestGroup), mut request: Request, next: Next) -> Response {
+async fn measure<F: Future<Output = Response>>(
+    node: &Node,
+    of: (Gateway, RequestGroup),
+    mut request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     if of.1 == RequestGroup::Write && Internals::of(node).is_waking() {
         request = match Box::pin(pauses::review(node, request)).await {
             Ok(request) => request,
@@ -70,9 +82,9 @@ async fn measure(node: &Node, of: (Gateway, RequestGroup), mut request: Request,
     let began = Instant::now();
     let caller = request.headers().get("traceparent").and_then(|header| header.to_str().ok());
     let response = match Internals::of(node).traces().begin_request(caller, || name(of.0, &request)) {
-        None => next.run(request).await,
+        None => next(request).await,
         Some(mut span) => {
-            let response = span.within(next.run(request)).await;
+            let response = span.within(next(request)).await;
             if let Some(reason) = failure(response.status(), response.headers()) {
                 span.fail(reason);
             }

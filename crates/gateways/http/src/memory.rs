@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{Method, StatusCode};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -30,11 +29,15 @@ const STEP_PATHS: [&str; 2] = ["/v1/backups/steps", "/v1/transfers/steps"];
 const BLOBS_PATH: &str = "/v1/blobs/";
 
 /// Runs a request with its whole body. Counts the bodies of the request and the response.
-pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, next: Next) -> Response {
-    let memory = request.extensions().get().cloned().unwrap_or(memory);
+pub(super) async fn hold<F: Future<Output = Response>>(
+    memory: &ClientMemory,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
+    let memory = request.extensions().get().unwrap_or(memory).clone();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if request.method() == Method::PUT && request.uri().path().starts_with(BLOBS_PATH) {
-        return next.run(request).await;
+        return next(request).await;
     }
     let (head, body) = request.into_parts();
     let bytes_max = if STEP_PATHS.contains(&head.uri.path()) {
@@ -43,7 +46,7 @@ pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, n
         limits::VALUE_BYTES_MAX
     };
     let response = match receive(&memory, body, bytes_max).await {
-        Ok((body, _held)) => next.run(Request::from_parts(head, Body::from(body))).await,
+        Ok((body, _held)) => next(Request::from_parts(head, Body::from(body))).await,
         Err(failure) => return failure.into_response(),
     };
     let bytes = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());

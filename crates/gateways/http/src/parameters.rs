@@ -3,13 +3,9 @@
 //!
 //! The lists come from the OpenAPI document, so the document always matches the routes.
 
-use std::sync::Arc;
-
-use axum::extract::{FromRequestParts, Query, Request, State};
+use axum::extract::{FromRequestParts, Query, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, Method};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 
 use super::failure::Failure;
@@ -17,18 +13,6 @@ use super::openapi::{Description, OWN};
 
 /// The most characters of an unknown name that an error repeats.
 const SHOWN_CHARS_MAX: usize = 40;
-
-/// Refuses a request with a parameter or header that its route does not know.
-pub(super) async fn check(
-    State(description): State<Arc<Description>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    match unknown(&description, &request) {
-        Some(failure) => failure.into_response(),
-        None => next.run(request).await,
-    }
-}
 
 /// The query parameters of a request. Unlike `Query`, it reports a wrong value as JSON.
 pub struct Parameters<T>(pub T);
@@ -46,7 +30,8 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Parameters<T> {
     }
 }
 
-fn unknown(description: &Description, request: &Request) -> Option<Failure> {
+/// The refusal of a request with a parameter or header that its route does not know.
+pub(super) fn unknown(description: &Description, request: &Request) -> Option<Failure> {
     let mut own =
         request.headers().keys().map(HeaderName::as_str).filter(|name| name.starts_with(OWN)).peekable();
     let query = request.uri().query().filter(|query| !query.is_empty());

@@ -17,6 +17,7 @@ use slipring_transport::keep_alive;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 
+use super::access::ClientAddress;
 use super::connections::{Connections, HTTP2_PREFACE};
 use super::disconnection::{Disconnection, note_broken};
 use super::guard::Guard;
@@ -155,6 +156,7 @@ impl Port {
     fn open(&self, (stream, client, arrived): Accepted, tls: Option<Arc<ClientTls>>, watcher: Watcher) {
         let open = self.connections.register();
         let mut guard = Guard {
+            client_text: ClientAddress(client.to_string().into()),
             router: self.router.clone(),
             hosts: Arc::clone(&self.hosts),
             connection: Arc::clone(&open.connection),

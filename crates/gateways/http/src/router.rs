@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state, map_response};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use slipring_model::limits;
 use slipring_node::{Internals, Node};
@@ -39,6 +39,29 @@ async fn enter(node: State<Node>, request: Request, next: Next) -> Response {
     error_format::unify(request, |request| access::identify(node, request, next)).await
 }
 
+/// The steps before a route that is no health check, also in one layer.
+async fn run_route(
+    State((node, description)): State<(Node, Arc<Description>)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    DefaultBodyLimit::max(limits::VALUE_BYTES_MAX).apply(&mut request);
+    let checked = |request| check_parameters(State(description), request, next);
+    let measured = |request| measure_http(&node, request, checked);
+    memory::hold(Internals::of(&node).client_memory(), request, measured).await
+}
+
+async fn check_parameters(
+    State(description): State<Arc<Description>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match parameters::unknown(&description, &request) {
+        Some(failure) => failure.into_response(),
+        None => next.run(request).await,
+    }
+}
+
 fn http_router(
     node: Node,
     added: Vec<Router<Node>>,
@@ -47,7 +70,6 @@ fn http_router(
 ) -> Router {
     let pages = WatchPages { node: node.clone(), stopping };
     let description = Arc::new(description);
-    let check = || from_fn_with_state(Arc::clone(&description), parameters::check);
     // These routes need no memory for clients, so a node reports its health even if that memory is full.
     let health = Router::new()
         .route("/health", get(status::alive_in_dialect))
@@ -58,7 +80,7 @@ fn http_router(
                 .route("/metrics", get(erased(status::metrics)))
                 .route_layer(from_fn(access::check_cluster)),
         )
-        .route_layer(check())
+        .route_layer(from_fn_with_state(Arc::clone(&description), check_parameters))
         .route_layer(map_response(release::with_protocol));
     let cluster = Router::new()
         .route("/v1/authority", get(erased(tokens::authority)))
@@ -122,10 +144,7 @@ fn http_router(
     added
         .into_iter()
         .fold(own, Router::merge)
-        .route_layer(check())
-        .layer(from_fn_with_state(node.clone(), measure_http))
-        .layer(DefaultBodyLimit::max(limits::VALUE_BYTES_MAX))
-        .layer(from_fn_with_state(Internals::of(&node).client_memory().clone(), memory::hold))
+        .layer(from_fn_with_state((node.clone(), description), run_route))
         .merge(health)
         .with_state(node)
 }

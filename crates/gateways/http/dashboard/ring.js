@@ -61,7 +61,7 @@ function arcs(marks, inner, outer) {
     return `${(radius * Math.sin(angle)).toFixed(2)},${(-radius * Math.cos(angle)).toFixed(2)}`;
   };
   let outline = "";
-  for (let from = marks.indexOf(true); from >= 0; ) {
+  for (let from = marks.indexOf(true); from >= 0;) {
     const gap = marks.indexOf(false, from);
     const to = gap < 0 ? marks.length : gap;
     // One arc cannot draw a whole circle, so each edge has two.

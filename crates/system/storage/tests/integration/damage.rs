@@ -394,7 +394,7 @@ fn new_directory_has_only_files_of_format_2() {
 #[test]
 fn parsers_are_for_the_locked_versions_of_the_store() {
     let lock = include_str!("../../../../../Cargo.lock");
-    for (name, version) in [("fjall", "3.1.13"), ("lsm-tree", "3.1.10")] {
+    for (name, version) in [("fjall", "3.1.14"), ("lsm-tree", "3.1.14")] {
         let locked = format!("name = \"{name}\"\nversion = \"{version}\"\n");
         assert!(
             lock.contains(&locked),

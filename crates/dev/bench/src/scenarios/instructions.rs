@@ -20,9 +20,6 @@ use crate::system::Server;
 const PAGE: &str = "docs/develop/instructions.md";
 /// The growth that fails the run.
 const GROWTH_PERCENT_MAX: f64 = 15.0;
-/// The functions of the allocator that return new memory.
-const ALLOCATING: [&str; 6] =
-    ["mi_malloc", "mi_zalloc", "mi_realloc", "mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 /// The first writes also prepare connections and memory, and records grow by a byte after 127 writes to their partition.
 const WARM_UPS: usize = 3;
 
@@ -122,14 +119,20 @@ fn take_dumps(server: &Server, seconds: f64) -> Result<Counts> {
         }
     }
     ensure!(counts.instructions > 0.0, "valgrind has counted nothing");
-    ensure!(counts.allocations > 0.0, "valgrind has seen no allocation; update the names in `ALLOCATING`");
+    ensure!(counts.allocations > 0.0, "valgrind has seen no allocation; the binary must use mimalloc");
     Ok(counts)
 }
 
-/// The calls of the allocator in a dump. Each line with a called function precedes the line with its number of calls.
+/// The calls of the allocator for new memory in a dump, without those from inside the allocator.
+///
+/// A dump names each function, and then each function that it has called, followed by the number of calls.
 fn allocations_in(dump: &str) -> u64 {
-    let calls = dump.lines().zip(dump.lines().skip(1)).filter_map(|(function, calls)| {
-        function.strip_prefix("cfn=").filter(|name| ALLOCATING.contains(name))?;
+    let is_of_allocator = |name: &str| name.trim_start_matches('_').starts_with("mi_");
+    let mut caller = "";
+    let calls = dump.lines().zip(dump.lines().skip(1)).filter_map(|(line, calls)| {
+        caller = line.strip_prefix("fn=").unwrap_or(caller);
+        line.strip_prefix("cfn=")
+            .filter(|name| is_of_allocator(name) && name.contains("alloc") && !is_of_allocator(caller))?;
         calls.strip_prefix("calls=")?.split(' ').next()?.parse::<u64>().ok()
     });
     calls.sum()
@@ -180,6 +183,9 @@ mod tests {
     fn only_calls_of_the_allocator_count() {
         let dump = "fn=a\ncfn=mi_malloc_aligned\ncalls=7 0\n1 90\ncfn=mi_free\ncalls=7 0\ncfn=mi_realloc_aligned\ncalls=2 0\n";
         assert_eq!(allocations_in(dump), 9);
+        let nested =
+            "fn=f\ncfn=mi_wmalloc_small\ncalls=4 0\nfn=mi_wmalloc_small\ncfn=_mi_malloc_generic\ncalls=1 0\n";
+        assert_eq!(allocations_in(nested), 4);
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub(crate) struct Job {
     pub(crate) is_long: bool,
     /// The moment at which it has first left a key to a blocked client.
     pub(crate) yielded_at: Option<Moment>,
+    /// Whether it was last parked for a cause that no release of a lock or a key ends.
+    pub(crate) needs_tick: bool,
 }
 
 /// The wait of a job for the locks of others.

@@ -201,10 +201,21 @@ impl Queues {
 
     /// Lets the parked jobs run first in the next proposal of writes, the oldest first.
     pub(crate) fn unpark(&mut self) {
+        self.unpark_if(|_| true);
+    }
+
+    /// As [`Self::unpark`], for the jobs that a released lock or key can help.
+    ///
+    /// Two jobs that need a damaged record would otherwise take a lock from each other, and wake each other without end.
+    pub(crate) fn unpark_contenders(&mut self) {
+        self.unpark_if(|job| !job.needs_tick);
+    }
+
+    fn unpark_if(&mut self, may_run: impl Fn(&Job) -> bool) {
         self.parked.sort_by_key(|job| job.wait.as_ref().map(|wait| wait.age));
-        for job in self.parked.drain(..).rev() {
-            self.writes.push_front(job);
-        }
+        let count = self.parked.iter().filter(|job| may_run(job)).count();
+        self.writes.extend(self.parked.extract_if(.., |job| may_run(job)));
+        self.writes.rotate_right(count);
     }
 
     /// Notes a leader. Returns the number of writes that are repeated for it.

@@ -115,6 +115,7 @@ fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, epoch: u64, f
                 wait: None,
                 is_long: false,
                 yielded_at: None,
+                needs_tick: false,
             }),
             Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),
         }

@@ -229,6 +229,7 @@ impl Shard {
             wait: None,
             is_long: false,
             yielded_at: None,
+            needs_tick: false,
         };
         let mut queues = self.queues.lock();
         if self.passes_jobs_on() {

@@ -36,6 +36,14 @@ fn damaged_table_is_rebuilt_although_a_shard_is_idle() {
     assert!(report.counts.contains_key("damaged tables"), "{report}");
 }
 
+/// In this run, a transaction and an older request need the same damaged record. If they woke each other, it would never end.
+#[test]
+fn requests_for_a_damaged_record_wait_for_the_next_leader() {
+    let report = run(1079, &Options::default(), Shards::Fixed, None);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    assert!(report.counts.contains_key("bits flipped"), "{report}");
+}
+
 /// `cargo xtask sim --transactions --shard-splits` runs more seeds.
 #[test]
 fn transactions_stay_serializable_while_shards_split() {

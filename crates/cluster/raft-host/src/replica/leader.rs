@@ -171,7 +171,7 @@ impl Leader {
     #[inline]
     pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>, raft: &Raft) {
         if self.waiters.take_freed_key() {
-            ctx.shard.queues.lock().unpark();
+            ctx.shard.queues.lock().unpark_contenders();
         }
         if !self.in_flight.has_locks && ctx.shard.id.of == 1 {
             return;
@@ -184,7 +184,7 @@ impl Leader {
             return;
         }
         ctx.shard.host.metrics.wounds.inc_by(locks.take_wounded());
-        ctx.shard.queues.lock().unpark();
+        ctx.shard.queues.lock().unpark_contenders();
     }
 
     /// Answers the jobs of confirmed rounds. Returns whether there were any.

@@ -262,6 +262,7 @@ impl<'r> JobRunner<'r> {
                 ran
             }
         };
+        job.needs_tick = matches!(ran, Err(Deferral::NextTick));
         match ran {
             // Planted bug: a pipeline is answered once its other shards have committed, and the last one has only run its commands.
             Ok(Ok(()))

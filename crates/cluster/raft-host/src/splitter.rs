@@ -159,11 +159,17 @@ impl Splitter<'_> {
     }
 
     async fn double(&self, since: u64) -> Result<(), Error> {
-        let began = self.host.local.now();
         for shard in self.shards.iter() {
-            while !self.have_all(shard, since, |_| true).await {
+            // A replica that lags behind the log would skip the split, and have no vote in the halves.
+            let revision = admin::run(shard, AdminTask::Barrier).await?.revision;
+            let began = self.host.local.now();
+            let is_current =
+                |replica: Option<&(OwnShard, u64)>| replica.is_some_and(|(own, _)| own.revision >= revision);
+            while !self.have_all(shard, since, is_current).await {
                 if self.host.local.now().since(began) > QUESTION_PATIENCE {
-                    return Err(Error::unavailable("a replica is away; start its node, or remove it"));
+                    return Err(Error::unavailable(
+                        "a replica is away or lags; if its node is down, start it or remove it",
+                    ));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -225,7 +231,7 @@ impl Splitter<'_> {
         &self,
         shard: &Shard,
         epoch: u64,
-        is_expected: fn(Option<&(OwnShard, u64)>) -> bool,
+        is_expected: impl Fn(Option<&(OwnShard, u64)>) -> bool + Copy,
     ) -> bool {
         let view = self.host.local.view();
         let holders = shard.id.holders(&view.layout).into_iter().flat_map(|holders| holders.target());

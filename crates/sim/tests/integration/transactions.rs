@@ -54,6 +54,15 @@ fn transactions_stay_serializable_while_shards_split() {
     }
 }
 
+/// A host returns with a log that is too short while a split is due. Soon after the split, another host loses its directory.
+#[test]
+fn split_waits_for_a_replica_that_lags() {
+    let plan = serde_json::from_str(include_str!("../../plans/return_before_split.json")).expect("a plan");
+    let report = run(2023, &Options { plan: Some(plan), ..Options::default() }, Shards::Auto, None);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    assert!(report.counts.get("splits of shards").is_some_and(|count| *count >= 2), "{report}");
+}
+
 #[test]
 fn node_that_has_followed_a_returned_majority_refuses_the_recovery() {
     // The recovered host is killed before it reaches the others, so the lost hosts reach them first.

@@ -522,6 +522,8 @@ impl Node {
         peering.tasks.stop();
         shards.stop();
         peering.transport().shutdown();
+        // The logs repeat what a failure leaves in the tables, and no count is kept for such a bucket.
+        view.buckets().for_each(|known| drop(known.bucket.checkpoint_tables()));
         let checkpoint = local.stores.disk.checkpoint();
         // A count includes the unlogged writes, so it is valid only once they are durable.
         if checkpoint.is_ok() {

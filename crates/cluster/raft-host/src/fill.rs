@@ -38,7 +38,7 @@ pub(crate) async fn serve(
 
 /// Makes the records durable if the replica waits for that, as before its log begins again.
 async fn checkpoint(shard: &Shard) -> Result<(), Error> {
-    let Some(applied) = shard.with(|replica, _| Ok(replica.begin_checkpoint()))? else { return Ok(()) };
+    let Some(applied) = shard.with(|replica, _| replica.begin_checkpoint())? else { return Ok(()) };
     shard.host.local.stores.checkpoint().await?;
     shard.with(|replica, _| {
         replica.end_checkpoint(applied);

@@ -9,6 +9,7 @@
 mod admin_tasks;
 mod apply;
 mod census;
+mod checkpoints;
 mod chores;
 mod conversion;
 mod detached;
@@ -50,7 +51,7 @@ use bytes::Bytes;
 use slipring_model::bucket::ReadMode;
 use slipring_model::{Error, Moment, NodeId, PartitionId, Position, Room};
 use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
-use slipring_replica::{BucketView, ShardState, View};
+use slipring_replica::{BucketView, ShardState, ShardTable, View};
 use slipring_requests::LocalNode;
 use slipring_ring::NodeState;
 use slipring_service::Cell;
@@ -99,6 +100,10 @@ pub(crate) struct Tick<'t> {
 pub(crate) struct Replica {
     pub(crate) raft: Raft,
     store: Store,
+    table: Arc<ShardTable>,
+    table_share: usize,
+    /// The time of the first applied entry since the last checkpoint by age. The table may have had others since.
+    dirty_since: Option<Moment>,
     effects: Vec<Effect>,
     /// The events of the last step, kept for their memory.
     events: Vec<Event>,
@@ -125,7 +130,7 @@ pub(crate) struct Replica {
     /// As it was last stored.
     recovery: Recovery,
     last_doubt: Option<recovery::EndedDoubt>,
-    /// The state that the last checkpoint has made durable, as far as this replica knows.
+    /// The state that the last flush of the engine has made durable, as far as this replica knows.
     checkpointed: Applied,
     wants_checkpoint: bool,
     /// A range that differs from the leader's.
@@ -445,6 +450,7 @@ impl Replica {
         self.epoch = layout.epoch();
         Self::divide_spaces(ctx);
         self.page_cache_bytes = memory::page_cache_bytes_max(ctx);
+        self.table_share = memory::table_share(ctx);
         self.uses_leases =
             layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.reads == ReadMode::Lease);
         self.target = holders.target().iter().map(|replica| replica.node).collect();

@@ -4,8 +4,8 @@
 //! the shard in its top six bits, the splits of its bucket in the next three, and the index below. Index 0 has the records of the state. Each record is a byte of
 //! version, and then postcard. So all shards of a node share one sync, and their logs are encrypted and checked as all records are.
 //!
-//! The engine keeps entries only in its WAL. [`Applied`] changes with the records in unlogged batches, so a crash takes both back to
-//! the last flush.
+//! The engine keeps entries only in its WAL. [`Applied`] reaches the engine with the records, in the unlogged batch of a checkpoint, so
+//! a crash takes both back to the last flush.
 //!
 //! Invariant: the WAL has every entry after the flushed [`Applied`]. So applied entries leave the log only in an unlogged batch, or
 //! after a checkpoint.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use slipring_model::bucket::EngineKind::Disk;
 use slipring_model::{Error, Room, planted};
 use slipring_raft::{Vote, Voters};
-use slipring_replica::{View, Waiter, is_damage};
+use slipring_replica::{ShardTable, View, Waiter, is_damage};
 use slipring_storage::RecordSpace;
 use slipring_tasks::{block_in_place, lock, warn_limited};
 use tokio::sync::oneshot;
@@ -199,13 +199,20 @@ async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>)
     {
         return Err(Error::unavailable("the disk takes no writes"));
     }
+    let table =
+        host.local.view().bucket(id.bucket).map(|known| Arc::clone(known.bucket.table(*id.range().start())));
+    let table = table.ok_or_else(bucket_deleted)?;
     let mut run = match block_in_place(|| open(shard, generation, inheritance)) {
-        Err(error) if is_damage(&error) => {
+        Ok(run) => run,
+        Err(error) => {
+            empty_table(shard, &table).await;
+            if !is_damage(&error) {
+                return Err(error);
+            }
             tracing::error!(shard = %id, %error, "a replica has lost its log, and joins its group under a new id; check the disk");
             host.metrics.lost_logs.inc();
             return end();
         }
-        opened => opened?,
     };
     shard.wake_replica();
     let ended = tokio::select! {
@@ -217,6 +224,7 @@ async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>)
     shard.queues.lock().events = None;
     let replica = lock(&shard.slot).replica.take();
     replica.into_iter().for_each(|replica| replica.close(shard, &host.local.view()));
+    empty_table(shard, &table).await;
     served?;
     if !id.is_outlived(&host.local.view()) {
         return end();
@@ -227,13 +235,25 @@ async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>)
     host.generations.set(id, Some(Note { generation, stage: Stage::Retired }))
 }
 
+/// Gives the engine all that a closed replica has applied. The next replica, and the removal of the records, know only the engine.
+async fn empty_table(shard: &Shard, table: &ShardTable) {
+    while let Err(error) = block_in_place(|| table.checkpoint()) {
+        warn_limited!(shard = %shard.id, %error, "a closed replica cannot store its last changes, and tries again");
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+fn bucket_deleted() -> Error {
+    Error::unavailable("the bucket was deleted")
+}
+
 fn open(
     shard: &Shard,
     generation: u64,
     inheritance: Option<&Inheritance>,
 ) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
     let (mut slot, view) = (shard.slot.lock(), shard.host.local.view());
-    let ctx = ReplicaContext::of(shard, &view).ok_or_else(|| Error::unavailable("the bucket was deleted"))?;
+    let ctx = ReplicaContext::of(shard, &view).ok_or_else(bucket_deleted)?;
     let run = slot.begin_run(Replica::open(&ctx, generation, inheritance)?, view.epoch());
     slot.publish(shard);
     Ok(run)

@@ -44,14 +44,15 @@ pub use records::room::Purpose;
 pub use records::scan::ShardPage;
 pub use records::shards::KeyTotals;
 use records::store::Locked;
+pub use records::table::{ShardTable, TableUsage};
 pub use shard::ShardState;
+pub use shard::apply::Committed;
 pub use shard::proposal::{
     Allowance, AwaitedKeys, Divided, EvictableKey, KeySample, MigrationStep, ObjectMove, Proposal, Proposed,
     TtlChange, Workspace,
 };
-pub use shard::splices::{Fetching, SplicedRecords};
+pub use shard::splices::Fetching;
 pub use shard::torn::UnfinishedFetch;
-pub use shard::uncommitted::Uncommitted;
 pub use shard::{fetched, locks};
 
 /// A bucket on this node. It dereferences to its record store.

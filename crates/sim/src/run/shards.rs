@@ -65,6 +65,10 @@ fn check_shard(world: &World, shard: u8, count: u8) -> Result<(), Violation> {
     let mut replicas = Vec::new();
     for host in world.members().filter_map(|host| world.hosts.get(host)) {
         let node = host.node().ok_or_else(|| is_down(host.index))?;
+        // The checks below read the disks.
+        Internals::of(&node)
+            .checkpoint_tables(BUCKET)
+            .map_err(|error| Violation::new("settling", error.to_string()))?;
         let layout = node.layout();
         let placed = layout.shard_holders(BUCKET, shard).map_or(&[][..], |holders| &holders.replicas);
         let own = node.shards().into_iter().find(|own| own.shard == shard);

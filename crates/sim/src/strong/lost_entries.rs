@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join;
 use slipring_model::bucket::ReadMode;
 use slipring_model::{Bug, Position};
+use slipring_node::Internals;
 
 use super::latency::{HOSTS, TIMEOUT_MS, connect, in_idle_cluster, is_follower};
 use crate::guest::BUCKET;
@@ -45,7 +46,10 @@ fn lose_entries(world: &mut World, bug: Option<Bug>) -> Result<(), Violation> {
     let (_, again) = world.run_task(leader, TIMEOUT_MS, join(adding, adding_again))?.expect("both end");
     let follower = (leader + 1) % HOSTS;
     // Once the leader is back, the comparison of sums would repair it.
-    let stored = |host: usize| records(&world.hosts[host].disks.cells, BUCKET, Position::of_shard(0, 1));
+    let stored = |host: usize| {
+        Internals::of(&world.node(host).expect("it runs")).checkpoint_tables(BUCKET).expect("the disk works");
+        records(&world.hosts[host].disks.cells, BUCKET, Position::of_shard(0, 1))
+    };
     if stored(leader)? != stored(follower)? {
         return Err(Violation::new("convergence", "the leader has stored uncommitted records".to_owned()));
     }

@@ -298,9 +298,14 @@ impl Engine for DiskEngine {
             self.wait_for_store(&open)?;
         }
         open.records.log.apply_unlogged(writes, &open.records.tree);
-        open.records.tree.count_unlogged(writes.len());
         open.flush_if_due();
         Ok(())
+    }
+
+    fn count_replay(&self, entries: usize, changes: usize) {
+        if let Some(open) = self.open.load().as_ref() {
+            open.records.tree.count_replay(entries as u64, changes as u64);
+        }
     }
 
     fn scan(

@@ -87,6 +87,10 @@ pub trait Engine: Send + Sync + 'static {
         self.apply(writes)
     }
 
+    /// Notes that a start would have to replay this many Raft entries, with this many changes in all, to repeat the last unlogged
+    /// batch. The engine flushes before that work grows too long.
+    fn count_replay(&self, _entries: usize, _changes: usize) {}
+
     /// Visits a bucket's records of a range of positions in order, strictly after `after`, until `with`
     /// returns `false`. `with` gets `None` for a corrupt record, and must not call the engine.
     ///
@@ -236,8 +240,13 @@ pub trait Engine: Send + Sync + 'static {
 }
 
 /// Passes the methods that concern no single bucket on to the engine in a field.
+#[macro_export]
 macro_rules! forward_upkeep {
     ($inner:ident) => {
+        fn count_replay(&self, entries: usize, changes: usize) {
+            self.$inner.count_replay(entries, changes);
+        }
+
         fn sync(&self) -> Result<(), Error> {
             self.$inner.sync()
         }
@@ -303,4 +312,3 @@ macro_rules! forward_upkeep {
         }
     };
 }
-pub(crate) use forward_upkeep;

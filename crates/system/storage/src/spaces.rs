@@ -16,8 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use slipring_model::{BucketId, Position, Room, Space, record_name};
 
-use crate::engine::{Engine, RecordKey, Unreadable, Write, forward_upkeep};
+use crate::engine::{Engine, RecordKey, Unreadable, Write};
 use crate::error::Error;
+use crate::forward_upkeep;
 use merge::MergedScan;
 
 /// The bits of a bucket's id that select a space. Raft logs, hints and stand-ins use higher ones.

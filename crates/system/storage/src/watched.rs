@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use slipring_model::{BucketId, Position, Room, Space, record_name};
 
-use crate::engine::{Engine, RecordKey, Unreadable, Write, forward_upkeep};
+use crate::engine::{Engine, RecordKey, Unreadable, Write};
 use crate::error::Error;
+use crate::forward_upkeep;
 use crate::packed::unpack;
 use crate::spaces::RecordSpace;
 

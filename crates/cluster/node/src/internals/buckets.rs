@@ -54,6 +54,14 @@ impl<'n> Internals<'n> {
         self.node.running.local.view().bucket(bucket)?.bucket.shard_totals(position, 0)
     }
 
+    /// Gives the engine all entries that this node's replicas of a bucket have applied.
+    ///
+    /// # Errors
+    /// The engine takes no writes.
+    pub fn checkpoint_tables(self, bucket: BucketId) -> Result<(), Error> {
+        self.node.running.local.view().bucket(bucket).map_or(Ok(()), |known| known.bucket.checkpoint_tables())
+    }
+
     /// As [`Node::clear_region`](crate::Node::clear_region), but does not wait until a strong bucket has removed the records of the keys.
     ///
     /// # Errors

@@ -1,10 +1,12 @@
 //! Applies committed entries to the records, answers their jobs, and shortens the log.
 //!
-//! Invariant: the changes of an entry, the note that it is applied and the removal of old entries are one unlogged batch.
+//! Invariant: the changes of an entry, the note that it is applied and the removal of old entries enter the table together, so one
+//! checkpoint stores them.
 
+use bytes::Bytes;
 use slipring_model::{Error, Room, limits, record_name};
 use slipring_raft::{Body, Entry, EntryId};
-use slipring_replica::{Fetching, Refusal, changes};
+use slipring_replica::{Committed, Fetching, Refusal, TableUsage, changes};
 use slipring_tasks::block_in_place;
 
 use super::memory::{INDEX_ENTRY_BYTES, history_bytes_max};
@@ -79,6 +81,9 @@ impl Replica {
         if has_ticked && self.room_for_log(ctx) == Room::Scarce {
             self.shorten_log(ctx)?;
         }
+        if has_ticked {
+            self.checkpoint_if_old(ctx)?;
+        }
         loop {
             self.compare(ctx);
             let applied = self.raft.applied().0.index;
@@ -110,15 +115,15 @@ impl Replica {
         self.compact(ctx);
         let (mut batch, kept_from) = (self.store.batch(), self.raft.log().base().index);
         batch.remove(self.kept_from..kept_from);
-        let changes: &[u8] = match &entry.body {
-            Body::Empty => &[],
-            Body::Changes { .. } if self.has_split() => &[],
+        let changes = match &entry.body {
+            Body::Empty => &Bytes::new(),
+            Body::Changes { .. } if self.has_split() => &Bytes::new(),
             Body::Changes { changes, .. } => changes,
             Body::Voters(voters) => {
                 batch.state(&State { voters: voters.clone(), ..self.state() });
                 // The new voters may include a node that the layout has removed since.
                 self.epoch = 0;
-                &[]
+                &Bytes::new()
             }
         };
         let split = self.split_in(entry);
@@ -130,18 +135,17 @@ impl Replica {
             batch.detached(names);
         }
         let ticks = ticks_for(entry);
-        let mut apply = || match &mut self.leader {
-            // Its author still has the results of the splices.
-            Some(leader) if leader.in_flight.begins_with(entry.id) => {
-                leader.in_flight.apply_first(ctx.bucket, &batch.writes()).map(Some)
+        let apply = || {
+            if self.has_split() {
+                // The table belongs to the lower half now.
+                batch.apply_unlogged(ctx.disk())?;
+                return Ok(TableUsage::default());
             }
-            _ => {
-                let fetching = Fetching { missing: self.missing.clone(), is_ahead: index <= self.whole_at };
-                let spliced = ctx.bucket.resolve_splices(changes, &fetching)?;
-                ctx.bucket.apply(changes, &spliced, &batch.writes()).map(|()| None)
-            }
+            let fetching = Fetching { missing: self.missing.clone(), is_ahead: index <= self.whole_at };
+            ctx.bucket.apply(&self.table, Committed { changes, fetching: &fetching, notes: &batch.writes() })
         };
-        let sequel = if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
+        let usage = if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
+        let sequel = self.leader.as_mut().and_then(|leader| leader.in_flight.end(entry.id));
         self.set_census(ctx, census);
         let is_author = sequel.is_some();
         // A job of this entry may have written an expired key again, and its events must come later.
@@ -171,6 +175,9 @@ impl Replica {
         ctx.shard.watches.lock().note(revisions, changed_keys);
         self.note_applied_deletions(ctx, changes, entry.totals.revision);
         self.raft.note_applied();
+        // A later checkpoint would replace a newer vote with the one beside the voters. And the halves of a split need an empty table.
+        let is_urgent = matches!(entry.body, Body::Voters(_)) || split.is_some();
+        self.checkpoint_if_due(ctx, usage, is_urgent)?;
         if let Some(split) = split {
             self.finish_split(ctx, split, is_author);
         }
@@ -191,6 +198,7 @@ impl Replica {
         if kept_from <= self.kept_from {
             return Ok(());
         }
+        self.checkpoint_table()?;
         let mut batch = self.store.batch();
         batch.remove(self.kept_from..kept_from);
         batch.applied(&Applied { kept_from, ..self.applied() }, &self.census);

@@ -63,6 +63,10 @@ impl Replica {
             tracing::info!(shard = %ctx.shard.id, "the log of a replica begins again, so it fetches all records");
             self.kept_from = self.raft.log().base().index;
             // A log begins again only after a checkpoint of all that it has applied.
+            assert!(
+                !self.table.is_dirty(),
+                "a later checkpoint would bring back the index of the former log"
+            );
             let before = self.checkpointed;
             if self.missing.is_none() && before.id.index >= self.whole_at {
                 self.gap.after = before.totals.revision;

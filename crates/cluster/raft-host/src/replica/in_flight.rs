@@ -12,10 +12,9 @@ use bytes::Bytes;
 use slipring_model::{Moment, Position, Room, planted};
 use slipring_raft::{EntryId, Raft};
 use slipring_replica::locks::Locks;
-use slipring_replica::{Proposal, Refusal, ShardState, SplicedRecords, Uncommitted, Workspace};
+use slipring_replica::{Proposal, Workspace};
 use slipring_ring::SplitStage;
 use slipring_service::{Context, KeyEvent};
-use slipring_storage::Write;
 
 use super::apply::image_bytes_max;
 use super::own_log::OwnLog;
@@ -31,7 +30,6 @@ const AGE_MAX: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct InFlight {
     entries: VecDeque<OwnEntry>,
-    pub(super) changes: Uncommitted,
     /// It has the pages after the last entry.
     pub(super) workspace: Workspace,
     /// For reads while those pages are ahead of the applied state.
@@ -116,7 +114,7 @@ impl InFlight {
     pub(super) fn begin_writes<'b>(
         &'b mut self,
         ctx: &ReplicaContext<'b>,
-        own: &OwnLog<'_>,
+        own: &OwnLog<'b>,
         context: Context,
     ) -> Proposal<'b> {
         let log = own.raft.log();
@@ -132,7 +130,7 @@ impl InFlight {
             proposal.use_locks(&mut self.locks);
         }
         let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
-        proposal.follow_entries(&mut self.changes);
+        proposal.follow_entries(own.table);
         proposal.allow_changes(ctx.room_of_others());
         proposal.allow_splices(log_start, image_bytes_max(ctx) as usize);
         if !ctx.view.layout.is_being_filled(ctx.bucket.id) {
@@ -145,31 +143,17 @@ impl InFlight {
         proposal
     }
 
-    pub(super) fn push(
-        &mut self,
-        id: EntryId,
-        began: Moment,
-        changes: Bytes,
-        spliced: SplicedRecords,
-        sequel: Sequel,
-    ) {
+    pub(super) fn push(&mut self, id: EntryId, began: Moment, sequel: Sequel) {
         assert!(
             self.entries.back().is_none_or(|last| last.id == EntryId { index: id.index - 1, ..id }),
             "an entry is computed on the state after its predecessor"
         );
         self.entries.push_back(OwnEntry { id, began, sequel });
-        self.changes.push(changes, spliced);
     }
 
-    /// Whether the next committed entry is the oldest one. Another leader's entry may have taken its index, but then has another term.
-    pub(super) fn begins_with(&self, committed: EntryId) -> bool {
-        self.entries.front().is_some_and(|first| first.id == committed)
-    }
-
-    /// Stores the oldest entry, and `also` in the same batch.
-    pub(super) fn apply_first(&mut self, bucket: &ShardState, also: &[Write<'_>]) -> Result<Sequel, Refusal> {
-        self.changes.apply_first(bucket, also)?;
-        Ok(self.entries.pop_front().expect("both queues have the same entries").sequel)
+    /// Ends the oldest entry, if that is the applied one. Another leader's entry may have taken its index, but then has another term.
+    pub(super) fn end(&mut self, applied: EntryId) -> Option<Sequel> {
+        self.entries.pop_front_if(|first| first.id == applied).map(|first| first.sequel)
     }
 
     /// The moment from which the next proposal of writes may begin. `None` if it must wait for a commit.

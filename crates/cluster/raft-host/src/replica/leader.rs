@@ -62,6 +62,7 @@ impl Replica {
         let log = OwnLog {
             raft: &mut self.raft,
             effects: &mut self.effects,
+            table: &self.table,
             unmigrated: &mut self.census.unmigrated,
             uses_leases: self.uses_leases,
             page_cache_bytes: self.page_cache_bytes,
@@ -82,6 +83,7 @@ impl Replica {
     fn change_role(&mut self, ctx: &ReplicaContext<'_>, term: Option<u64>, answers: &mut Answers<'_>) {
         let (shard, me) = (ctx.shard, ctx.local.me);
         if self.leader.take().is_some() {
+            self.table.unstage();
             ctx.bucket.forget_orders(&ctx.range());
             *shard.migration.lock() = None;
             shard.lag_ms.store(0, Ordering::Relaxed);
@@ -147,6 +149,8 @@ impl Replica {
             return;
         }
         leader.ticks = 0;
+        // The scan would do this too, and it meets the same error. But counts of instructions leave out the scan.
+        drop(self.table.checkpoint());
         let (from, range) = (leader.compared, ctx.range());
         // The bucket notes damage, and this replica repairs it once another one leads.
         let Ok(page) = ctx.bucket.brief_page(from..=*range.end()) else {

@@ -1,8 +1,9 @@
-//! The part of a replica in the memory budget of its node: the index of its log, and the entries that it keeps in memory.
+//! The part of a replica in the memory budget of its node: its table, the index of its log, and the entries that it keeps in memory.
 //!
 //! Invariant: while the pool of the shards is over its limit, no replica above its equal share grows by applied entries. So these
 //! take at most twice that limit, however many shards the node has.
 
+use slipring_replica::TableUsage;
 use slipring_requests::Held;
 
 use super::{Replica, ReplicaContext};
@@ -15,10 +16,13 @@ const COPIES_OF_ENTRY: usize = 2;
 /// The page caches of all shards take at most their pool divided by this, and each at most so many bytes.
 const PAGE_CACHE_SHARE: usize = 4;
 const PAGE_CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The same for the applied versions in their tables.
+const TABLE_SHARE: usize = 4;
+const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The bytes that one replica holds in the budget.
 pub(super) struct LogMemory {
-    /// The index, the applied entries, and the page cache of a leader.
+    /// The index, the applied entries with their versions in the table, and the page cache of a leader.
     history: Held,
     /// The other entries belong to running requests. A large one must not shorten the history of all shards.
     unapplied: Held,
@@ -40,12 +44,11 @@ impl Replica {
         let index_bytes = (log.last().index - log.base().index) * INDEX_ENTRY_BYTES;
         let in_flight = self.leader.as_ref().map(|leader| &leader.in_flight);
         let page_bytes = in_flight.map_or(0, |in_flight| in_flight.workspace.page_bytes());
-        self.memory
-            .history
-            .set((index_bytes + log.bytes_between(before_tail, applied)) as usize + page_bytes);
-        let spliced_bytes = in_flight.map_or(0, |in_flight| in_flight.changes.bytes());
+        let table = if self.has_split() { TableUsage::default() } else { self.table.usage() };
+        let log_bytes = (index_bytes + log.bytes_between(before_tail, applied)) as usize;
+        self.memory.history.set(log_bytes + page_bytes + table.applied_bytes);
         self.unapplied_bytes = log.bytes_between(applied, log.last().index);
-        self.memory.unapplied.set(spliced_bytes + COPIES_OF_ENTRY * self.unapplied_bytes as usize);
+        self.memory.unapplied.set(table.staged_bytes + COPIES_OF_ENTRY * self.unapplied_bytes as usize);
     }
 }
 
@@ -60,6 +63,24 @@ pub(super) fn history_bytes_max(ctx: &ReplicaContext<'_>) -> u64 {
 
 /// The size of a leader's page cache between its proposals.
 pub(super) fn page_cache_bytes_max(ctx: &ReplicaContext<'_>) -> usize {
+    (bytes_of_one_shard(ctx) / PAGE_CACHE_SHARE).min(PAGE_CACHE_BYTES_MAX)
+}
+
+/// The size of the applied versions in a table at which it needs a checkpoint. `share` is the result of [`table_share`].
+///
+/// Usually few shards are busy, so these may use the room of the others. A table gives it back within a second.
+#[inline]
+pub(super) fn table_bytes_max(ctx: &ReplicaContext<'_>, share: usize) -> usize {
     let pool = ctx.shard.host.requests().clients.budget.shards();
-    (pool.bytes_max() / PAGE_CACHE_SHARE / ctx.view.layout.shards().count().max(1)).min(PAGE_CACHE_BYTES_MAX)
+    let bytes = if pool.bytes() < pool.bytes_max() / 2 { pool.bytes_max() / TABLE_SHARE } else { share };
+    bytes.min(TABLE_BYTES_MAX)
+}
+
+/// The bytes that the tables of all shards may have at the same time, each.
+pub(super) fn table_share(ctx: &ReplicaContext<'_>) -> usize {
+    bytes_of_one_shard(ctx) / TABLE_SHARE
+}
+
+fn bytes_of_one_shard(ctx: &ReplicaContext<'_>) -> usize {
+    ctx.shard.host.requests().clients.budget.shards().bytes_max() / ctx.view.layout.shards().count().max(1)
 }

@@ -1,6 +1,7 @@
 //! Opens a replica from its records on disk.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use slipring_model::{Error, ErrorKind};
 use slipring_raft::{Base, Log, Member, Raft};
@@ -62,6 +63,9 @@ impl Replica {
         let mut replica = Self {
             raft,
             store,
+            table: Arc::clone(ctx.bucket.table(*ctx.range().start())),
+            table_share: super::memory::table_share(ctx),
+            dirty_since: None,
             effects: Vec::new(),
             events: Vec::new(),
             unstored: store.batch(),

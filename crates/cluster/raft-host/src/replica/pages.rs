@@ -105,6 +105,8 @@ impl Replica {
     /// The table must stay for now, because no other replica is known to have its records.
     pub(crate) fn give_up(&mut self, ctx: &ReplicaContext<'_>, part: &Unreadable) -> Result<(), Error> {
         self.failure.clone().map_or(Ok(()), Err)?;
+        // The writes below must come after those of all applied entries.
+        self.checkpoint_table()?;
         if let Some(range) =
             overlap(RecordSpace::unreadable(part, ctx.bucket.id), &ctx.range()).filter(|_| !self.has_split())
         {
@@ -143,7 +145,7 @@ impl Replica {
             if self.raft.applied().0 != self.raft.log().last() {
                 return Err(Error::unavailable("the partitions were just split"));
             }
-            Ok(())
+            self.checkpoint_table()
         })();
         applied.inspect_err(|error| self.failure = Some(error.clone()))
     }

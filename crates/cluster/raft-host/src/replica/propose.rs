@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::{Moment, planted};
 use slipring_raft::{EntryId, Notes, Totals};
-use slipring_replica::{Proposed, SplicedRecords};
+use slipring_replica::Proposed;
 use slipring_tasks::warn_limited;
 
 use super::ReplicaContext;
@@ -45,9 +45,8 @@ pub(super) struct Basis {
 
 #[derive(Default)]
 struct NewEntry {
-    changes: Vec<u8>,
+    changes: Bytes,
     notes: Notes,
-    spliced: SplicedRecords,
     sequel: Sequel,
 }
 
@@ -116,7 +115,7 @@ impl Leader {
             self.time.must_log_lag(ctx, now_ms) || least_ms > 0 && sorted.done.iter().any(passes_time);
         if proposed.changes.is_empty() && !must_log_time {
             // Planted bug: a leader answers a request that has read an entry in flight, before that entry is committed.
-            let has_seen = self.in_flight.changes.is_seen() && !planted("ReplyBeforeCommit");
+            let has_seen = proposed.has_seen_in_flight && !planted("ReplyBeforeCommit");
             let seen = if has_seen { log.raft.log().last().index } else { 0 };
             let round = (!sorted.done.is_empty()).then(|| round_for(ctx, log, &sorted.done));
             return (round.map(|round| Proof::ReadIndex { round, seen, is_of_reads: false, began }), sorted);
@@ -148,26 +147,18 @@ impl Leader {
         self.deletions.note(&proposed.changes, proposed.revision);
         self.has_compared_all = false;
         let clock = self.time.note(&proposed, now_ms, totals.time_ms);
-        // Planted bug: a leader stores the pages of an entry in flight.
-        if planted("StoreUncommittedPages") {
-            drop(ctx.bucket.apply(&proposed.changes, &proposed.spliced, &[]));
-        }
-        let Proposed {
-            changes,
-            revision,
-            growth,
-            expired,
-            evicted,
-            events,
-            cleared,
-            spliced,
-            before_images,
-            ..
-        } = proposed;
+        let Proposed { changes, revision, growth, expired, evicted, events, cleared, before_images, .. } =
+            proposed;
         // They change nothing, so a later leader may keep them without the entry that follows.
         for changes in before_images {
             let notes = Notes { clock, ..Notes::default() };
-            self.append_entry(ctx, log, totals, began, NewEntry { changes, notes, ..NewEntry::default() });
+            self.append_entry(
+                ctx,
+                log,
+                totals,
+                began,
+                NewEntry { changes: changes.into(), notes, ..NewEntry::default() },
+            );
         }
         let totals = Totals { revision, bytes: totals.bytes.saturating_add_signed(growth), ..totals };
         let sequel = Sequel { expired, evicted, events, cleared, has_upkeep };
@@ -176,7 +167,7 @@ impl Leader {
             log,
             totals,
             began,
-            NewEntry { changes, notes: Notes { clock, ..notes }, spliced, sequel },
+            NewEntry { changes, notes: Notes { clock, ..notes }, sequel },
         )
     }
 
@@ -186,14 +177,13 @@ impl Leader {
         log: &mut OwnLog<'_>,
         totals: Totals,
         began: Moment,
-        NewEntry { changes, notes, spliced, sequel }: NewEntry,
+        NewEntry { changes, notes, sequel }: NewEntry,
     ) -> EntryId {
         ctx.shard.host.metrics.entries.inc();
         ctx.shard.host.metrics.entry_bytes.inc_by((changes.len() + notes.receipts.bytes()) as u64);
-        let changes = Bytes::from(changes);
-        let id = log.raft.propose(totals, (changes.clone(), notes), log.effects);
+        let id = log.raft.propose(totals, (changes, notes), log.effects);
         assert_eq!(id.term, self.term, "a leader appends only in its own term");
-        self.in_flight.push(id, began, changes, spliced, sequel);
+        self.in_flight.push(id, began, sequel);
         id
     }
 }

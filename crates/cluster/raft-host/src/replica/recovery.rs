@@ -1,11 +1,11 @@
-//! Restores the changes that a crash has taken from the memtable, and stores what the next start needs for that.
+//! Restores the changes that a crash has taken from the table and the memtable, and stores what the next start needs for that.
 //!
 //! Invariant: at the end of each step, the WAL shows that every applied entry is committed. So after the death of the process, a
 //! replica opens with all that it had applied, without a leader.
 
 use slipring_model::{Error, ErrorKind};
 use slipring_raft::Body;
-use slipring_replica::{Fetching, ShardState, is_damage, stored};
+use slipring_replica::{Committed, Fetching, ShardState, is_damage, stored};
 use slipring_storage::Engine;
 
 use super::{Replica, ReplicaContext};
@@ -88,9 +88,9 @@ impl Replica {
         ctx.shard.wake_filler.notify_one();
     }
 
-    /// The state that a checkpoint would make durable, if the replica waits for one.
-    pub(crate) fn begin_checkpoint(&self) -> Option<Applied> {
-        self.wants_checkpoint.then(|| self.applied())
+    /// The state that a checkpoint of the engine would make durable, if the replica waits for one.
+    pub(crate) fn begin_checkpoint(&self) -> Result<Option<Applied>, Error> {
+        self.wants_checkpoint.then(|| self.checkpoint_table().map(|()| self.applied())).transpose()
     }
 
     pub(crate) fn end_checkpoint(&mut self, durable: Applied) {
@@ -125,9 +125,12 @@ fn apply_unflushed(
 ) -> Result<(), Error> {
     let Some(mut index) = store.first_unapplied(disk)? else { return Ok(()) };
     let fetching = Fetching { missing: Some(store.id.range()), is_ahead: true };
+    let table = bucket.table(*store.id.range().start());
     while let Some(entry) = store.entry(disk, index)? {
         if let Body::Changes { changes, .. } = entry.body {
-            bucket.apply(&changes, &bucket.resolve_splices(&changes, &fetching)?, &[])?;
+            bucket.apply(table, Committed { changes: &changes, fetching: &fetching, notes: &[] })?;
+            // No replica is open, so the bucket may seek these records in the tables of other shards.
+            table.checkpoint().map_err(stored)?;
         }
         *revision = entry.totals.revision;
         index += 1;

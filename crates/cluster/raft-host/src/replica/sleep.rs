@@ -1,5 +1,6 @@
 //! Lets an idle replica sleep between its steps. The node's timer takes its ticks until it has work again.
 
+use super::checkpoints::AGE_TICKS_MAX;
 use super::{Replica, ReplicaContext};
 use crate::queues::{Alarm, Sleeping};
 
@@ -29,6 +30,8 @@ impl Replica {
             Some(leader) => leader.alarm(ctx),
             None => Some(Alarm { ticks: 2 * SLEEP_TICKS_MAX, time_ms: u64::MAX }),
         };
+        let ticks_max = if self.dirty_since.is_some() { AGE_TICKS_MAX } else { u32::MAX };
+        let alarm = alarm.map(|alarm| Alarm { ticks: alarm.ticks.min(ticks_max), ..alarm });
         ctx.shard.queues.lock().sleeping = alarm.map(|alarm| Sleeping { sleep, alarm, epoch: self.epoch });
     }
 }

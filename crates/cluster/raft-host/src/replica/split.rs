@@ -88,10 +88,11 @@ impl Leader {
         let divided = proposal
             .copy_flush_mark(*ctx.range().start(), upper_start)
             .and_then(|()| self.ledger.divide(&mut proposal, upper_start));
-        let proposed = proposal.finish();
         if let Err(error) = divided {
+            proposal.abandon();
             return warn_limited!(shard = %id, %error, "a shard cannot split");
         }
+        let proposed = proposal.finish();
         self.has_proposed_split = true;
         let now_ms = context.now_ms;
         let totals = Totals { time_ms: entry_time_ms(ctx, now_ms, totals.time_ms, 0), ..totals };

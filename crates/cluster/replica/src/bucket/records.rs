@@ -21,7 +21,9 @@ pub(super) mod shards;
 pub(super) mod sizes;
 pub(super) mod split;
 pub(super) mod store;
+pub(super) mod table;
 pub(super) mod verdicts;
+mod write_back;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -47,6 +49,7 @@ use indexes::Usage;
 use large::LargeRecords;
 use live::Live;
 use shards::ShardFacts;
+use write_back::WriteBackEngine;
 
 /// The records of one bucket on this node, with their counts, expiry times and damage.
 pub struct RecordStore {
@@ -59,7 +62,7 @@ pub struct RecordStore {
     /// The engine that stores its records.
     pub engine: Arc<dyn Engine>,
     /// The same engine with its own type, in a strong bucket.
-    spaces: Option<Arc<SpacedEngine>>,
+    write_back: Option<Arc<WriteBackEngine>>,
     shards: Arc<[ShardFacts]>,
     /// Its changes and its fence, while it is being converted.
     pub capture: Arc<Capture>,
@@ -76,7 +79,7 @@ pub struct RecordStore {
     pub(crate) orders: Arc<Usage>,
     /// The pool in which its running requests count. Absent until a node serves the bucket.
     execution: OnceLock<ClientMemory>,
-    large: Arc<LargeRecords>,
+    pub(super) large: Arc<LargeRecords>,
     pub(super) hooks: QuorumHooks,
 }
 
@@ -97,12 +100,15 @@ impl RecordStore {
         let large = Arc::new(LargeRecords::new());
         let hooks = QuorumHooks::new(id, &policy, &engine);
         let engine = hooks.packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
-        let spaces = policy.is_strong().then(|| SpacedEngine::open(Arc::clone(&engine), id).map(Arc::new));
-        let spaces = spaces.transpose().map_err(stored)?;
-        let engine = spaces.clone().map_or(engine, |spaces| spaces as Arc<dyn Engine>);
         let shards = policy.shards.map(ShardFacts::all).unwrap_or_default();
+        let spaces = policy.is_strong().then(|| SpacedEngine::open(Arc::clone(&engine), id).map(Arc::new));
+        let write_back = spaces
+            .transpose()
+            .map_err(stored)?
+            .map(|spaces| Arc::new(WriteBackEngine::new(id, spaces, Arc::clone(&shards))));
+        let engine = write_back.clone().map_or(engine, |write_back| write_back as Arc<dyn Engine>);
         let bucket = Self {
-            spaces,
+            write_back,
             shards,
             id,
             name: CurrentName::new(name),

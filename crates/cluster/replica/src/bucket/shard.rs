@@ -2,37 +2,32 @@
 //!
 //! The replica of the shard calls all of this under its own lock, so no other writer exists.
 
+pub(super) mod apply;
+pub(super) mod base;
 pub mod fetched;
 pub mod locks;
 pub(super) mod proposal;
 pub(super) mod splices;
 pub(super) mod torn;
-pub(super) mod uncommitted;
 
 use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Error, PartitionId, Position, Room, limits, record_name};
+use slipring_model::{Error, Position, Room, limits, record_name};
 use slipring_service::Cell;
-use slipring_service::keyspace::{ShardRecord, is_flush_mark};
+use slipring_service::keyspace::ShardRecord;
 use slipring_storage::{PackCache, Write};
-use smallvec::SmallVec;
 
 use super::records::live::Counts;
 use super::records::scan::{PieceSize, ShardPage};
-use super::records::store::{Logging, Sorted};
 use super::write_set::Effect;
-use super::{RecordStore, Refusal, SplicedRecords, changes};
+use super::{RecordStore, Refusal};
 use crate::failure::stored;
-use splices::SplicedRecord;
-
-/// Few changes are shorter.
-const USUAL_CHANGE_BYTES: usize = 64;
 
 /// This node's copies of the shards of a strong bucket. It dereferences to its record store.
 ///
-/// The state of a leader, such as its entries in flight, belongs to the replica of each shard.
+/// The state of a leader, such as its locks, belongs to the replica of each shard.
 pub struct ShardState {
     records: Arc<RecordStore>,
 }
@@ -49,50 +44,6 @@ impl Deref for ShardState {
 impl ShardState {
     pub(super) fn new(records: Arc<RecordStore>) -> Self {
         Self { records }
-    }
-
-    /// Stores the changes of an entry, and `also` in the same unlogged batch. `spliced` contains the result of each splice.
-    ///
-    /// # Errors
-    /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
-    pub fn apply(&self, changes: &[u8], spliced: &SplicedRecords, also: &[Write<'_>]) -> Result<(), Refusal> {
-        // A count would parse the entry once more.
-        let count = (changes.len() / USUAL_CHANGE_BYTES + 1).min(limits::PIPELINE_IN_FLIGHT_MAX);
-        let mut effects = SmallVec::<Effect, 2>::with_capacity(count);
-        let mut writes = Vec::with_capacity(count + also.len());
-        let mut spliced = spliced.iter();
-        let mut flush_mark = None;
-        for change in changes::each(changes).filter(|change| !change.is_blank()) {
-            if is_flush_mark(change.name) {
-                flush_mark = Some((Position::of(change.name), change.record));
-            }
-            if change.begins_flush() {
-                // It also ends the keys that this entry has written so far.
-                effects.fill(Effect { was: Counts::default(), is: Counts::default() });
-                self.note_flush_mark(Position::of(change.name), change.record);
-                self.uncount_shard(Position::of(change.name));
-            }
-            if change.is_splice() {
-                let SplicedRecord { position, name, record } =
-                    spliced.next().expect("each splice has a result");
-                let Some(record) = record else { continue };
-                writes.push(Write { at: self.at(position, name), record: Some(record) });
-            } else {
-                writes.push(self.write(change.name, change.record));
-            }
-            effects.push(Effect { was: change.was, is: change.is });
-        }
-        let position = writes.first().map(|write| write.at.position);
-        self.store_shard(Logging::Unlogged, writes, &effects, also)?;
-        if let Some((position, at_ms)) = position.zip(effects.iter().filter_map(|effect| effect.is.end).min())
-        {
-            self.note_deadline(position, at_ms);
-        }
-        // A scan needs the mark until the last flushed key is gone.
-        if let Some((position, record)) = flush_mark {
-            self.note_flush_mark(position, record);
-        }
-        Ok(())
     }
 
     /// The first records of a range. Records on one position stay on one page.
@@ -115,7 +66,7 @@ impl ShardState {
     /// batch. Returns the position of the rest. The caller must count the keys again.
     ///
     /// # Errors
-    /// As [`ShardState::apply`], or the range cannot be read.
+    /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
     pub fn replace_range(
         &self,
         range: RangeInclusive<Position>,
@@ -220,30 +171,12 @@ impl ShardState {
 
     pub(super) fn store_uncounted<'w>(
         &self,
-        writes: Vec<Write<'w>>,
+        mut writes: Vec<Write<'w>>,
         also: &[Write<'w>],
     ) -> Result<(), Refusal> {
         let effects = vec![Effect { was: Counts::default(), is: Counts::default() }; writes.len()];
-        self.store_shard(Logging::Logged, writes, &effects, also)
-    }
-
-    fn store_shard<'w>(
-        &self,
-        logging: Logging,
-        mut writes: Vec<Write<'w>>,
-        effects: &[Effect],
-        also: &[Write<'w>],
-    ) -> Result<(), Refusal> {
-        let mut ids: SmallVec<PartitionId, 16> =
-            writes.iter().map(|write| write.at.position.partition(self.bits)).collect();
-        ids.sort_unstable();
-        ids.dedup();
-        // Other users of a strong bucket lock one partition at a time, so no deadlock is possible.
-        let mut held = Sorted(ids.into_iter().map(|id| (id, self.partition(id.start(self.bits)))).collect());
-        if held.0.iter().any(|(_, partition)| partition.is_over) {
-            return Err(Refusal::Stale);
-        }
+        let mut held = self.lock_partitions(writes.iter().map(|write| write.at.position))?;
         writes.extend_from_slice(also);
-        Ok(self.store(logging, &mut held, &writes, effects, &PackCache::default(), None)?)
+        Ok(self.store(&mut held, &writes, &effects, &PackCache::default(), None)?)
     }
 }

@@ -22,7 +22,7 @@ use slipring_service::{Bundle, Cell, with_cell};
 
 use super::records::live::Difference;
 use super::records::room::{Demand, Purpose};
-use super::shard::uncommitted::Base;
+use super::shard::base::Base;
 use super::write_set::{Mark, WriteSet};
 use super::{CellAddress, Executed, Partition, RecordStore, Refusal};
 use crate::failure::{damaged, too_late};

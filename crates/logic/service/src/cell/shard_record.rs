@@ -4,6 +4,7 @@
 //!
 //! Invariant: its bytes are those that [`Cell::encode`](super::Cell::encode) writes for the same cell.
 
+use bytes::Bytes;
 use slipring_model::Timestamp;
 
 use super::Kind;
@@ -57,8 +58,13 @@ impl<'v> ShardRecord<'v> {
 
     /// Appends the record.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.reserve(OVERHEAD_BYTES_MAX + self.value.len());
+        self.append(out);
+    }
+
+    #[inline]
+    fn append(&self, out: &mut Vec<u8>) {
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.extend_from_slice(&START);
         put_varint(out, self.revision);
         out.extend_from_slice(&self.stamp.0.to_le_bytes());
@@ -94,6 +100,28 @@ impl<'v> ShardRecord<'v> {
         let mut record = Vec::with_capacity(OVERHEAD_BYTES_MAX + self.value.len());
         self.encode(&mut record);
         record
+    }
+
+    /// The encoded record, in one allocation.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        // A `Bytes` with spare capacity would allocate again.
+        let mut record = Vec::with_capacity(self.encoded_bytes());
+        self.append(&mut record);
+        record.into()
+    }
+
+    fn encoded_bytes(&self) -> usize {
+        let kind = if self.kind == Kind::String { 0 } else { KIND_NOTE.len() + 1 };
+        let cleared = match self.cleared {
+            None => 0,
+            Some(0) => 1,
+            Some(revision) => ONE_REVISION.len() + varint_bytes(revision),
+        };
+        Self::page_bytes(self.revision, self.value.len())
+            + self.expires_at.map_or(0, varint_bytes)
+            + kind
+            + cleared
     }
 
     /// The length of the record of a page, which has no expiry, kind or cells.
@@ -137,7 +165,7 @@ mod tests {
             for _ in 0..4 {
                 counter += 1 + (rng.u64(..1 << 40) >> rng.u8(..40));
                 let dot = Dot { actor: Actor::OF_SHARDS, counter };
-                let value = bytes::Bytes::from(vec![7; rng.usize(..300)]);
+                let value = Bytes::from(vec![7; rng.usize(..300)]);
                 let expires_at = rng.bool().then(|| rng.u64(..));
                 let kind = Kind::with_number(rng.i64(-3..7));
                 let change = match rng.u8(..3) {
@@ -156,6 +184,7 @@ mod tests {
                 assert_eq!(ShardRecord::decode(&bytes), Some(record));
                 assert_eq!(ShardRecord::decode(&bytes[..rng.usize(..bytes.len())]), None);
                 assert_eq!(record.to_vec(), bytes);
+                assert_eq!((record.encoded_bytes(), &record.to_bytes()[..]), (bytes.len(), &bytes[..]));
                 let page = ShardRecord { revision: counter, value: &value, ..ShardRecord::default() };
                 assert_eq!(ShardRecord::page_bytes(counter, value.len()), page.to_vec().len());
                 drop(cell);

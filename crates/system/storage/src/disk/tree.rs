@@ -133,9 +133,13 @@ impl Tree {
         self.view.load().active.count_logged(bytes);
     }
 
-    /// Counts the work of repeating an unlogged batch. Its shard decodes and counts each record before the insert.
-    pub(super) fn count_unlogged(&self, writes: usize) {
-        self.view.load().active.replay_steps.fetch_add(ENTRY_REPLAY_STEPS + writes as u64, Ordering::Relaxed);
+    /// Counts the work of applying Raft entries again. Their shard decodes and counts each change before the insert.
+    pub(super) fn count_replay(&self, entries: u64, changes: u64) {
+        self.view
+            .load()
+            .active
+            .replay_steps
+            .fetch_add(entries * ENTRY_REPLAY_STEPS + changes, Ordering::Relaxed);
     }
 
     /// During a replay: flushes a memtable of twice its size, because a process with more memory may have written the WAL.

@@ -7,7 +7,7 @@ use slipring_model::{BucketId, Position, planted};
 use crate::RecordKey;
 
 /// The simulated memtable is flushed after so many unlogged batches, or with so many batches behind the first of them.
-const UNLOGGED_MAX: usize = 48;
+const UNLOGGED_MAX: usize = 12;
 const BATCHES_MAX: usize = 4096;
 
 /// The key of a record, owned.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::bucket::Eviction;
 use slipring_model::{BucketId, BucketPolicy, Bug, Error, Position, Room};
-use slipring_replica::{Bucket, Proposal};
+use slipring_replica::{Bucket, Committed, Fetching, Proposal};
 use slipring_service::keyspace::{Header, Keyspace};
 use slipring_service::{Context, Kind, QUEUE_MARK};
 use slipring_storage::MemoryEngine;
@@ -35,7 +35,7 @@ impl LeaderId {
     fn new(policy: Eviction) -> Self {
         let name = "pages".parse().expect("a name");
         let bucket =
-            Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 4);
+            Bucket::open(BucketId(0), name, BucketPolicy::strong(), Arc::new(MemoryEngine::new()), 4);
         Self {
             bucket: bucket.expect("a bucket"),
             upkeep: Upkeep::default(),
@@ -75,7 +75,9 @@ impl LeaderId {
             self.evictor.note(&proposed, &mut self.upkeep, self.now_ms);
             self.upkeep.note(&proposed);
             self.upkeep.plan_sweeps(&proposed.cleared);
-            self.bucket.shard().apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
+            let committed =
+                Committed { changes: &proposed.changes, fetching: &Fetching::default(), notes: &[] };
+            self.bucket.shard().apply(self.bucket.table(Position(0)), committed).expect("it is applied");
             self.revision = proposed.revision;
             self.bytes = self.bytes.saturating_add_signed(proposed.growth);
             self.evicted.extend(proposed.evicted);

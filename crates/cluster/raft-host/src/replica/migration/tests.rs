@@ -125,8 +125,13 @@ impl LeaderId {
         assert_eq!(proposed.revision - self.revision, changes::each(&proposed.changes).count() as u64);
         self.upkeep.note(&proposed);
         self.upkeep.plan_sweeps(&proposed.cleared);
-        let spliced = shard.resolve_splices(&proposed.changes, &Fetching::default()).expect("it is readable");
-        shard.apply(&proposed.changes, &spliced, &[]).expect("it is stored");
+        let committed = slipring_replica::Committed {
+            changes: &proposed.changes,
+            fetching: &Fetching::default(),
+            notes: &[],
+        };
+        shard.apply(shard.table(Position(0)), committed).expect("it is applied");
+        shard.checkpoint_tables().expect("memory takes every write");
         self.census = self.census.after(&proposed.changes);
         self.revision = proposed.revision;
         self.bytes += proposed.growth;

@@ -30,7 +30,7 @@ impl Crashed {
         let disk = Arc::new(FaultyEngine::new());
         let name = "strong".parse().expect("a name");
         let bucket =
-            Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::<FaultyEngine>::clone(&disk), 1);
+            Bucket::open(BucketId(0), name, BucketPolicy::strong(), Arc::<FaultyEngine>::clone(&disk), 1);
         let crashed = Self { disk, bucket: bucket.expect("a bucket") };
         let mut revision = 0;
         for index in 1..=LAST {
@@ -60,19 +60,20 @@ impl Crashed {
         let proposed = proposal.finish();
         let id = EntryId { term: 1, index };
         let totals = Totals { revision: proposed.revision, ..Totals::default() };
-        let body = Body::Changes {
-            changes: proposed.changes.clone().into(),
-            notes: slipring_raft::Notes::default(),
-        };
+        let body =
+            Body::Changes { changes: proposed.changes.clone(), notes: slipring_raft::Notes::default() };
         let mut logged = STORE.batch();
         logged.entry(&Entry { id, totals, body });
         logged.apply(&*self.disk).expect("the disk works");
         let mut unlogged = STORE.batch();
         unlogged.applied(&Applied { id, totals, kept_from: 0 }, &crate::store::Census::default());
-        self.bucket
-            .shard()
-            .apply(&proposed.changes, &proposed.spliced, &unlogged.writes())
-            .expect("the disk works");
+        let committed = Committed {
+            changes: &proposed.changes,
+            fetching: &Fetching::default(),
+            notes: &unlogged.writes(),
+        };
+        self.bucket.shard().apply(self.bucket.table(Position(0)), committed).expect("it is applied");
+        self.bucket.checkpoint_tables().expect("the disk works");
         proposed.revision
     }
 

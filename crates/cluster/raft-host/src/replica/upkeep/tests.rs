@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, BucketPolicy, Room};
-use slipring_replica::Bucket;
+use slipring_replica::{Bucket, Committed, Fetching};
 use slipring_service::keyspace::{Header, Home, Keyspace, ShardRecord};
 use slipring_service::{Context, Kind};
 use slipring_storage::MemoryEngine;
@@ -27,7 +27,7 @@ impl LeaderId {
     fn new() -> Self {
         let name = "jobs".parse().expect("a name");
         let bucket =
-            Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 4);
+            Bucket::open(BucketId(0), name, BucketPolicy::strong(), Arc::new(MemoryEngine::new()), 4);
         Self {
             bucket: bucket.expect("a bucket"),
             upkeep: Upkeep::default(),
@@ -58,7 +58,9 @@ impl LeaderId {
             let proposed = proposal.finish();
             self.upkeep.note(&proposed);
             self.upkeep.plan_sweeps(&proposed.cleared);
-            self.bucket.shard().apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
+            let committed =
+                Committed { changes: &proposed.changes, fetching: &Fetching::default(), notes: &[] };
+            self.bucket.shard().apply(self.bucket.table(Position(0)), committed).expect("it is applied");
             self.revision = proposed.revision;
             self.bytes += proposed.growth;
             if !is_held {

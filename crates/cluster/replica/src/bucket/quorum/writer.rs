@@ -15,7 +15,7 @@ use slipring_service::{Bundle, Cells, Context, Queried, Query, Rules};
 use slipring_tasks::DiskSeries;
 
 use crate::bucket::records::store::{Guards, Held};
-use crate::bucket::shard::uncommitted::Base;
+use crate::bucket::shard::base::Base;
 use crate::bucket::transaction::records::run_for_records;
 use crate::bucket::transaction::steps::Mode;
 use crate::bucket::transaction::{Ran, Runner, Step, Transaction, Uses};

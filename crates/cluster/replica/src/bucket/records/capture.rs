@@ -148,7 +148,7 @@ impl Capture {
 
     /// Notes records after their write, under the locks of their partitions.
     #[inline]
-    pub(super) fn note(&self, writes: &[Write<'_>], count: usize) {
+    pub(in crate::bucket) fn note(&self, writes: &[Write<'_>], count: usize) {
         if self.is_active.load(Ordering::Relaxed) {
             self.add(writes, count);
         }

@@ -101,7 +101,9 @@ impl RecordStore {
         if let Some(packed) = &self.hooks.packed {
             packed.save_filter(&mut bytes);
         }
-        Some(bytes)
+        // The numbers may include entries that only the table of a shard has.
+        self.checkpoint_tables().ok()?;
+        (self.engine.batches() == Some(batches)).then_some(bytes)
     }
 
     /// Uses the count that the last shutdown stored, if it fits the current content of the engine. Returns whether it

@@ -239,7 +239,7 @@ impl Partition {
 impl RecordStore {
     /// Brings a write into the indexes of its key. This comes before the write, because a summary needs the old record.
     #[inline]
-    pub(super) fn note_in_indexes(&self, partition: &mut Partition, write: &Write<'_>) {
+    pub(in crate::bucket) fn note_in_indexes(&self, partition: &mut Partition, write: &Write<'_>) {
         if !partition.quorum.summaries.0.is_empty() {
             partition.quorum.summaries.note(self, write);
         }

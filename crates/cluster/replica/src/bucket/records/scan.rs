@@ -97,8 +97,8 @@ impl RecordStore {
         size: PieceSize,
         visit: impl FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<Option<Position>, Error> {
-        size.limit(visit, |visit| match &self.spaces {
-            Some(engine) => engine.scan_spaces(spaces, range, visit),
+        size.limit(visit, |visit| match &self.write_back {
+            Some(engine) => engine.up_to_date(&range)?.scan_spaces(spaces, range, visit),
             None => self.engine.scan(self.id, range, None, visit).map(|()| None),
         })
     }
@@ -110,8 +110,8 @@ impl RecordStore {
         size: PieceSize,
         visit: impl FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<Option<Position>, Error> {
-        size.limit(visit, |visit| match &self.spaces {
-            Some(engine) => engine.skim_keys(range, visit),
+        size.limit(visit, |visit| match &self.write_back {
+            Some(engine) => engine.up_to_date(&range)?.skim_keys(range, visit),
             None => self.engine.scan(self.id, range, None, visit).map(|()| None),
         })
     }

@@ -1,4 +1,4 @@
-//! What readers must know about each shard of a strong bucket, without the lock of its replica: its flush mark, and its totals.
+//! What readers must know about each shard of a strong bucket, without the lock of its replica: its table, its flush mark, and its totals.
 //!
 //! Shards split, each at its own moment. So the facts are kept for the smallest shards that a bucket can have, and a larger shard
 //! uses those at its start.
@@ -6,8 +6,8 @@
 //! Invariant: no count includes a key that a flush has ended.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use slipring_model::limits::BUCKET_SHARDS_MAX;
@@ -15,6 +15,7 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 use slipring_service::keyspace::{ShardRecord, flush_mark};
 
+use super::table::ShardTable;
 use crate::bucket::RecordStore;
 use crate::failure::{is_damage, stored};
 
@@ -27,11 +28,20 @@ pub(super) struct ShardFacts {
     totals: Mutex<Option<KeyTotals>>,
     /// No key expires before this time, so until then a count need not ask each partition. Its lock precedes theirs.
     first_expiry_ms: Mutex<u64>,
+    /// The lower half of a shard inherits it, empty.
+    pub(super) table: OnceLock<Arc<ShardTable>>,
 }
 
 impl ShardFacts {
     pub(super) fn all(shards: u8) -> Arc<[Self]> {
         (0..BUCKET_SHARDS_MAX).map(|_| Self { shards: AtomicU8::new(shards), ..Self::default() }).collect()
+    }
+
+    /// The index of the facts at the start of the shard, if these facts have the index `own`.
+    #[inline]
+    pub(super) fn first_of_shard(&self, own: usize) -> usize {
+        let width = usize::from(BUCKET_SHARDS_MAX) >> self.shards.load(Ordering::Acquire).trailing_zeros();
+        own & !(width - 1)
     }
 }
 
@@ -116,7 +126,24 @@ impl RecordStore {
     /// # Errors
     /// The format of the directory cannot be raised.
     pub fn divide_spaces(&self) -> Result<(), Error> {
-        self.spaces.as_ref().map_or(Ok(()), |spaces| spaces.divide().map_err(stored))
+        self.write_back.as_ref().map_or(Ok(()), |engine| engine.behind_tables().divide().map_err(stored))
+    }
+
+    /// The table of the shard that begins at a position.
+    ///
+    /// # Panics
+    /// The bucket is not strong.
+    pub fn table(&self, shard_start: Position) -> &Arc<ShardTable> {
+        self.write_back.as_ref().expect("only a strong bucket has shards").table(shard_start)
+    }
+
+    /// Takes a [checkpoint](ShardTable::checkpoint) of each shard.
+    ///
+    /// # Errors
+    /// The engine takes no writes.
+    pub fn checkpoint_tables(&self) -> Result<(), Error> {
+        let mut tables = self.shards.iter().filter_map(|facts| facts.table.get());
+        tables.try_for_each(|table| table.checkpoint()).map_err(stored)
     }
 
     /// Notes that the replica of a shard opens, in a bucket with so many shards, and reads its flush mark.

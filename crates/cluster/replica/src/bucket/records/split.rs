@@ -28,7 +28,7 @@ impl RecordStore {
             name: self.name.clone(),
             policy: self.policy.clone(),
             engine: self.engine.clone(),
-            spaces: self.spaces.clone(),
+            write_back: self.write_back.clone(),
             shards: self.shards.clone(),
             capture: self.capture.clone(),
             bits,

@@ -1,4 +1,4 @@
-//! The only way from a bucket to its engine: stores records, and updates all that is derived from them.
+//! Stores records with a logged write, and updates all that is derived from them. The entries of a shard go through its table instead.
 //!
 //! Invariant: the counts of keys, the expiry times, the tombstones, the orders, the summaries, the trees and the sizes of a cache change together with their
 //! records, under the locks of the partitions.
@@ -16,14 +16,6 @@ use super::live::Difference;
 use crate::bucket::write_set::{Effect, NO_PACKS, WriteSet};
 use crate::bucket::{Notes, Partition, RecordStore, decode};
 use crate::failure::stored;
-
-/// Whether a batch goes to the WAL.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Logging {
-    Logged,
-    /// A Raft entry has the changes already.
-    Unlogged,
-}
 
 /// A locked partition that has admitted a request.
 pub(crate) struct Locked<'l> {
@@ -55,7 +47,7 @@ impl Held for Guards<'_> {
 }
 
 /// Partitions in the order of their ids.
-pub(crate) struct Sorted<'b>(pub(crate) Vec<(PartitionId, MutexGuard<'b, Partition>)>);
+pub(crate) struct Sorted<'b>(pub(crate) Guards<'b>);
 
 impl Held for Sorted<'_> {
     fn partition(&mut self, id: PartitionId) -> &mut Partition {
@@ -88,8 +80,7 @@ impl RecordStore {
         let scratch = take(&mut partition.scratch);
         let write = Write { at, record: difference.is_kept.then_some(&scratch) };
         let effect = Effect { was: difference.was, is: difference.is };
-        let result =
-            self.store(Logging::Logged, partition, &[write], &[effect], &NO_PACKS, Some(difference.before));
+        let result = self.store(partition, &[write], &[effect], &NO_PACKS, Some(difference.before));
         partition.scratch = scratch;
         result.inspect_err(|_| partition.trim_scratch())
     }
@@ -100,14 +91,7 @@ impl RecordStore {
             return Ok(());
         }
         let write = |(position, key, record)| Write { at: self.at(position, key), record };
-        self.store(
-            Logging::Logged,
-            held,
-            &batch.records().map(write).collect::<Vec<_>>(),
-            batch.effects(),
-            &batch.packs,
-            None,
-        )
+        self.store(held, &batch.records().map(write).collect::<Vec<_>>(), batch.effects(), &batch.packs, None)
     }
 
     /// Stores records, each with its effect. Writes beyond the effects belong to no bucket, and only share the batch.
@@ -116,7 +100,6 @@ impl RecordStore {
     #[inline(always)]
     pub(crate) fn store(
         &self,
-        logging: Logging,
         held: &mut impl Held,
         writes: &[Write<'_>],
         effects: &[Effect],
@@ -133,7 +116,6 @@ impl RecordStore {
         let result = run_for(writes.iter().map(size).sum(), || match &self.hooks.evictor {
             // An eviction may have changed a pack since the batch has read it.
             Some(evictor) => evictor.write(self, writes, replaced_bytes),
-            None if logging == Logging::Unlogged => self.engine.apply_unlogged(writes).map_err(stored),
             None => match &self.hooks.packed {
                 Some(packed) => packed.apply_with(writes, packs, |writes| packed.inner().apply(writes)),
                 None => self.engine.apply(writes),

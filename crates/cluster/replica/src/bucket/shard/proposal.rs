@@ -1,7 +1,7 @@
 //! The next entry of a shard's log, while its leader runs requests. They see the stored records, the entries in flight, and the
 //! changes before theirs.
 //!
-//! A proposal stores nothing. Its cells have one actor, and the revision of the shard as their counter.
+//! A proposal stores nothing: at its end, the table of the shard stages its entry. Its cells have one actor, and the revision of the shard as their counter.
 //!
 //! Invariant: a request that fails leaves no change. An expired or flushed value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
@@ -28,6 +28,7 @@ mod strings;
 mod upkeep;
 mod workspace;
 
+use std::cell::Cell as Flag;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
@@ -38,14 +39,16 @@ use slipring_service::keyspace::{Home, PageCache, ShardRecord, Wait, Waiter};
 use slipring_service::{Cell, Change, Context, KeyEvent, Kind};
 use slipring_storage::Write;
 
+use super::apply::stage;
+use super::base::Base;
 use super::locks::{Contender, Locks, Mode, Obstacle, Target};
-use super::uncommitted::{Base, Uncommitted};
 use crate::bucket::records::live::Difference;
 use crate::bucket::records::room::Purpose;
 use crate::bucket::records::shards::is_flushed;
+use crate::bucket::records::table::ShardTable;
 use crate::bucket::transaction::{CellVisitor, Transaction, visit_cell};
 use crate::bucket::write_set::{Mark, WriteSet};
-use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecords, changes, decode};
+use crate::bucket::{CellAddress, Partition, ShardState, changes, decode};
 pub use across_shards::Divided;
 pub use awaited::AwaitedKeys;
 pub use evict::{Allowance, EvictableKey, KeySample};
@@ -64,6 +67,9 @@ const USUAL_RECORD_BYTES: usize = 1024;
 pub struct Proposal<'b> {
     bucket: &'b ShardState,
     base: Base<'b>,
+    /// The table that stages its entry. Present in a proposal of a leader's writes.
+    table: Option<&'b ShardTable>,
+    has_seen_in_flight: &'b Flag<bool>,
     /// The positions of its keys.
     shard: RangeInclusive<Position>,
     /// The revision before its first change.
@@ -127,7 +133,7 @@ pub struct Proposal<'b> {
 #[derive(Debug, Default)]
 pub struct Proposed {
     /// The changes, for [`changes::each`].
-    pub changes: Vec<u8>,
+    pub changes: Bytes,
     /// The revision of the last one.
     pub revision: u64,
     /// The bytes that the records of the shard gain.
@@ -154,8 +160,8 @@ pub struct Proposed {
     pub waits: Vec<Wait>,
     /// The waiters that have asked again.
     pub retried: Vec<Waiter>,
-    /// The result of each splice among the changes.
-    pub spliced: SplicedRecords,
+    /// Whether a result may depend on an entry in flight. The replies must wait for all of those entries then.
+    pub has_seen_in_flight: bool,
     /// Whether a request that was put off needs all entries applied.
     pub needs_drain: bool,
     /// The contents of the entries that must precede this one, for [`changes::before_images`].
@@ -193,7 +199,7 @@ impl Proposed {
             revision: _,
             growth: _,
             counted_growth: _,
-            spliced: _,
+            has_seen_in_flight: _,
             before_images: _,
         } = self;
         let lengths = [
@@ -246,6 +252,7 @@ impl<'b> Proposal<'b> {
             doubted_objects,
             paged_strings,
             expiring,
+            has_seen_in_flight,
         } = workspace;
         assert!(writes.bytes() == 0, "the last proposal of a workspace has ended");
         pages.limit(PAGE_CACHE_BYTES_MIN.max(*page_bytes_max));
@@ -255,6 +262,8 @@ impl<'b> Proposal<'b> {
         Self {
             bucket,
             base: Base::stored(bucket),
+            table: None,
+            has_seen_in_flight,
             shard: Position::of_shard(0, 1),
             base_revision: revision,
             pages,
@@ -319,9 +328,12 @@ impl<'b> Proposal<'b> {
         self.others = Some(others);
     }
 
-    /// Puts it on top of the entries in flight. Its revision must be that of the last one.
-    pub fn follow_entries(&mut self, uncommitted: &'b mut Uncommitted) {
-        self.base = Base::after(self.bucket, uncommitted);
+    /// Puts it on top of the entries that a table has staged. Its revision must be that of the last one.
+    ///
+    /// [`Proposal::finish`] then stages its changes too, so they must become the next entry.
+    pub fn follow_entries(&mut self, table: &'b ShardTable) {
+        self.base = Base::after_staged(self.bucket, table, self.has_seen_in_flight);
+        self.table = Some(table);
     }
 
     /// Whether it is a proposal of writes.
@@ -452,13 +464,15 @@ impl<'b> Proposal<'b> {
         let mut changes = self.writes.take_bytes();
         self.partition.trim_scratch();
         self.pages.roll_back();
+        let mut spliced = Vec::new();
         if let Some(mut open) = self.open.take() {
             let encoded =
                 entry::encode(changes, &mut open, self.pages, self.stamp(), self.log_start.is_some());
             changes = encoded.changes;
-            self.made.spliced = encoded.spliced;
+            spliced = encoded.spliced;
             open.pages.note_logged(self.pages);
         }
+        // These need the records before the entry, so they precede its staging.
         self.made.before_images = self.before_images(&changes);
         if let Some(edits) = self.edits.take().filter(|edits| !edits.is_empty()) {
             changes = changes::with_edits(&edits, &changes);
@@ -467,8 +481,32 @@ impl<'b> Proposal<'b> {
         if changes.capacity() > 2 * changes.len() {
             changes = changes.as_slice().to_vec();
         }
+        let changes = Bytes::from(changes);
+        if let Some(table) = self.table.filter(|_| !changes.is_empty()) {
+            let state = &mut *table.lock();
+            let mut spliced = spliced.into_iter();
+            let entry = stage(&mut state.rows, &changes, |_, _| Ok(spliced.next()));
+            state.staged.push_back(entry.expect("a leader reads nothing to stage its own entry"));
+        }
         self.forget_names();
-        Proposed { revision: self.revision(), growth, counted_growth, changes, ..std::mem::take(self.made) }
+        Proposed {
+            revision: self.revision(),
+            growth,
+            counted_growth,
+            changes,
+            has_seen_in_flight: self.has_seen_in_flight.take(),
+            ..std::mem::take(self.made)
+        }
+    }
+
+    /// Ends a proposal that becomes no entry.
+    ///
+    /// # Panics
+    /// A command has run on it, whose pages would stay in the cache.
+    pub fn abandon(mut self) {
+        assert!(self.open.is_none(), "only the leader's own changes can be abandoned");
+        self.table = None;
+        drop(self.finish());
     }
 
     /// The revision of the last change of a key, if it has a record or a change in this proposal.

@@ -55,7 +55,7 @@ impl ShardState {
     /// key. The caller must count the keys again.
     ///
     /// # Errors
-    /// As [`ShardState::apply`]. A damaged table is no error, and stays for the readers to report.
+    /// As [`ShardState::replace_range`]. A damaged table is no error, and stays for the readers to report.
     pub fn remove_torn_keys(
         &self,
         range: &RangeInclusive<Position>,

@@ -11,7 +11,7 @@ use slipring_model::{Actor, BucketId, BucketPolicy, Dot, Room, record_name};
 use slipring_service::{Cells, Context, Scope, Value};
 use slipring_storage::MemoryEngine;
 
-use super::super::{DropTimes, Proposal, QuorumReplica, ShardState, dead_cells};
+use super::super::{DropTimes, Proposal, QuorumReplica, dead_cells};
 use super::steps::Run;
 use super::*;
 
@@ -188,8 +188,11 @@ fn check(count: usize, requests: &[Request]) {
 
 /// Runs the requests on a strong bucket. The first replica of a request says whether it begins a new entry.
 fn check_proposals(requests: &[Request]) {
-    let (Replicas(buckets), all) = (Replicas::new(1), Position(0)..=Position(u64::MAX));
-    let shard = ShardState::new(Arc::clone(&buckets[0].records));
+    let all = Position(0)..=Position(u64::MAX);
+    let name = "strong".parse().expect("a name");
+    let strong =
+        crate::Bucket::open(BucketId(0), name, BucketPolicy::strong(), Arc::new(MemoryEngine::new()), 1);
+    let shard = strong.expect("a bucket").shard;
     let (bucket, mut key, mut revision, mut bytes) = (&shard, None, 0, 0);
     let read = Request { calls: Vec::new(), footprint: Footprint::Whole, at: 0, tidies: true };
     let removal = Request { calls: vec![Call::Remove], ..read.clone() };
@@ -240,7 +243,12 @@ fn check_proposals(requests: &[Request]) {
             proposed.revision - revision,
             super::super::changes::each(&proposed.changes).count() as u64
         );
-        bucket.apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
+        let committed = crate::Committed {
+            changes: &proposed.changes,
+            fetching: &crate::Fetching::default(),
+            notes: &[],
+        };
+        bucket.apply(bucket.table(Position(0)), committed).expect("it is applied");
         (revision, bytes) = (proposed.revision, bytes + proposed.growth);
         let records = bucket.shard_page(all.clone()).expect("a page").records;
         assert_eq!(

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use slipring_model::{Error, Position, Room};
 use slipring_service::Context;
 use slipring_service::keyspace::Wait;
 use slipring_service::ledger::{PROVISIONAL_REVISION_MIN, RecordChange, ShardWrites};
 
-use super::super::uncommitted::Base;
+use super::super::base::Base;
 use super::moves::{COPY_REVISIONS, ObjectMove};
 use super::{Proposal, Workspace};
 use crate::bucket::fetched::Fetched;
@@ -72,7 +71,7 @@ impl<'b> Proposal<'b> {
         let with_new_ttls = proposed.ttl_changes().filter(|change| change.after_ms.is_some());
         divided.with_deadlines =
             with_new_ttls.map(|change| Position::of(change.name).shard(shards)).collect();
-        let entry = Bytes::from(proposed.changes);
+        let entry = proposed.changes;
         let edits: BTreeMap<_, _> = changes::edits(&entry).map(|edits| (edits.revision, edits)).collect();
         for (change, revision) in changes::with_revisions(&entry, proposed.revision) {
             assert!(!change.is_splice(), "a splice would name a provisional revision");

@@ -5,14 +5,14 @@
 //!
 //! Invariant: each change keeps its place, and so its revision. A change of the counts never becomes a blank.
 
+use bytes::Bytes;
 use slipring_model::{Position, Timestamp};
 use slipring_service::keyspace::{PageCache, PagedString, ShardRecord, splice};
 
 use super::open_keys::{KeyNumber, OpenKeys, Subject};
 use super::pages::ChangedPage;
-use crate::bucket::SplicedRecords;
 use crate::bucket::changes::{BLANK, Changed, Form};
-use crate::bucket::shard::splices::SplicedWriter;
+use crate::bucket::shard::apply::Spliced;
 
 /// A shorter value is logged whole, which spares the followers a read.
 pub(super) const SPLICED_BYTES_MIN: usize = 96;
@@ -22,7 +22,7 @@ const USUAL_SPLICE_BYTES: usize = 128;
 /// The changes of an entry, and the whole record for each of its splices.
 pub(super) struct Encoded {
     pub(super) changes: Vec<u8>,
-    pub(super) spliced: SplicedRecords,
+    pub(super) spliced: Vec<Spliced>,
 }
 
 struct Encoder<'o> {
@@ -30,7 +30,7 @@ struct Encoder<'o> {
     cache: &'o PageCache,
     may_splice: bool,
     changes: Vec<u8>,
-    spliced: SplicedWriter,
+    spliced: Vec<Spliced>,
     /// The key of the last splice.
     last_key: Option<KeyNumber>,
     splice: Vec<u8>,
@@ -53,7 +53,7 @@ pub(super) fn encode(
     may_splice: bool,
 ) -> Encoded {
     if open.rewrites.is_empty() {
-        return Encoded { changes: written, spliced: SplicedRecords::default() };
+        return Encoded { changes: written, spliced: Vec::new() };
     }
     // The sort is stable, so the note that a header is replaced comes after the header.
     open.rewrites.sort_by_key(|rewrite| rewrite.offset);
@@ -64,7 +64,7 @@ pub(super) fn encode(
         cache,
         may_splice,
         changes: Vec::with_capacity(count * USUAL_SPLICE_BYTES),
-        spliced: SplicedWriter::with_capacity(count, open.pages.changed_bytes + open.kept_bytes),
+        spliced: Vec::with_capacity(open.pages.len() + open.key_count()),
         last_key: None,
         splice: Vec::with_capacity(4 * USUAL_SPLICE_BYTES),
         record: Vec::with_capacity(4 * USUAL_SPLICE_BYTES),
@@ -97,7 +97,7 @@ pub(super) fn encode(
         }
     }
     encoder.changes.extend_from_slice(rest);
-    Encoded { changes: encoder.changes, spliced: encoder.spliced.finish() }
+    Encoded { changes: encoder.changes, spliced: encoder.spliced }
 }
 
 impl<'w> HeaderHistory<'w> {
@@ -169,13 +169,13 @@ impl Encoder<'_> {
         key: KeyNumber,
         change: &Changed<'_>,
         position: Position,
-        name: &[u8],
+        name: &Bytes,
         next: &ShardRecord<'_>,
     ) {
         self.record.clear();
         ShardRecord { value: &self.splice, ..*next }.encode(&mut self.record);
         Changed { record: Some(&self.record), ..*change }.encode(&mut self.changes);
-        self.spliced.push(position, name, next);
+        self.spliced.push(Spliced { position, name: name.clone(), record: next.to_bytes() });
         self.last_key = Some(key);
     }
 }

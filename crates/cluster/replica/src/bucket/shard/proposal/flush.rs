@@ -123,10 +123,9 @@ impl Proposal<'_> {
 
     /// The names of the headers that this proposal or an entry in flight changes, in order.
     pub(super) fn changed_keys(&self) -> Vec<Bytes> {
-        let in_flight = self.base.changed_names().map(|name| &name[..]);
-        let all = self.writes.records().map(|(_, name, _)| name).chain(in_flight);
-        let mut names: Vec<_> =
-            all.filter(|name| record_name::is_key(name)).map(Bytes::copy_from_slice).collect();
+        let mut names = self.base.changed_names(record_name::is_key);
+        let own = self.writes.records().map(|(_, name, _)| name);
+        names.extend(own.filter(|name| record_name::is_key(name)).map(Bytes::copy_from_slice));
         names.sort_unstable();
         names.dedup();
         names

@@ -115,7 +115,9 @@ impl Proposal<'_> {
                 self.bucket.shard_totals(*shard.start(), 0)
             }
         };
-        for change in self.base.entries().chain([self.writes.as_bytes()]).flat_map(changes::each) {
+        let in_flight = self.base.entries();
+        let entries = in_flight.iter().map(|entry| &entry[..]).chain([self.writes.as_bytes()]);
+        for change in entries.flat_map(changes::each) {
             change.count(&mut totals);
         }
         Ok(totals.map(|totals| totals.keys))

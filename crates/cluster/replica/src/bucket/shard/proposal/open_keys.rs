@@ -9,7 +9,7 @@ use foldhash::fast::RandomState;
 use slipring_model::{Error, Position};
 use slipring_service::keyspace::{PageCache, PageId, splice};
 
-use super::super::uncommitted::Base;
+use super::super::base::Base;
 use super::pages::ChangedPages;
 use crate::bucket::write_set::WriteSet;
 
@@ -24,7 +24,7 @@ pub(super) struct OpenKeys {
     numbers: HashMap<Bytes, KeyNumber, RandomState>,
     keys: Vec<OpenKey>,
     /// The bytes of the stored headers that it keeps.
-    pub(super) kept_bytes: usize,
+    kept_bytes: usize,
     pub(super) pages: ChangedPages,
     /// The changes in the write set that get another form in the entry.
     pub(super) rewrites: Vec<Rewrite>,

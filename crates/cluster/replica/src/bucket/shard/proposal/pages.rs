@@ -9,7 +9,7 @@ use slipring_service::keyspace::{
     PageCache, PageId, PageRecord, ShardRecord, page_name, page_number, page_position, splice,
 };
 
-use super::super::uncommitted::Base;
+use super::super::base::Base;
 use super::Proposal;
 use super::open_keys::{KeyNumber, OpenKey};
 use crate::bucket::records::live::{Counts, Difference};

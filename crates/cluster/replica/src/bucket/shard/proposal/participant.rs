@@ -280,8 +280,9 @@ impl Proposal<'_> {
         // A scan finds only stored cells. Each change of them also changes the header, and the lock keeps further ones away.
         // Only upkeep frees pages without that.
         let frees_pages = || {
-            let mut unapplied = self.base.entries().chain([self.writes.as_bytes()]).flat_map(changes::each);
-            unapplied.any(|change| {
+            let in_flight = self.base.entries();
+            let entries = in_flight.iter().map(|entry| &entry[..]).chain([self.writes.as_bytes()]);
+            entries.flat_map(changes::each).any(|change| {
                 change.record.is_none() && record_name::subkey_under(owner, change.name).is_some()
             })
         };

@@ -256,8 +256,7 @@ impl Proposal<'_> {
                 names.extend(changed.filter(is_its_cell).map(Bytes::copy_from_slice));
             }
             if self.base.changed(header).is_some() {
-                let changed = self.base.changed_names().map(|name| &name[..]);
-                names.extend(changed.filter(is_its_cell).map(Bytes::copy_from_slice));
+                names.extend(self.base.changed_names(|name| is_its_cell(&name)));
                 names.sort_unstable();
             }
         }

@@ -12,7 +12,7 @@ use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, damaged, page_name, page_position};
 use slipring_tasks::run_for;
 
-use super::super::uncommitted::Base;
+use super::super::base::Base;
 use super::Proposal;
 use crate::bucket::write_set::Mark;
 use crate::bucket::{ShardState, changes, decode};

@@ -1,5 +1,6 @@
 //! The memory in which the proposals of one leader run, one after another.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
@@ -22,6 +23,7 @@ pub struct Workspace {
     pub(super) doubted_objects: BTreeSet<Bytes>,
     pub(super) paged_strings: BTreeSet<Bytes>,
     pub(super) expiring: BTreeSet<Bytes>,
+    pub(super) has_seen_in_flight: Cell<bool>,
 }
 
 impl Default for Workspace {
@@ -36,6 +38,7 @@ impl Default for Workspace {
             doubted_objects: BTreeSet::new(),
             paged_strings: BTreeSet::new(),
             expiring: BTreeSet::new(),
+            has_seen_in_flight: Cell::new(false),
         }
     }
 }

@@ -11,7 +11,7 @@ use slipring_storage::MemoryEngine;
 
 use super::*;
 use crate::bucket::transaction::Step;
-use crate::{Bucket, Proposal, UnfinishedFetch};
+use crate::{Bucket, Committed, Proposal, ShardState, UnfinishedFetch, changes};
 
 const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
 const KEYS: [&str; 3] = ["", "one", "another"];
@@ -25,14 +25,14 @@ struct Leader {
     bucket: ShardState,
     revision: u64,
     bytes: i64,
-    entries: Vec<Vec<u8>>,
+    entries: Vec<Bytes>,
     /// The records after each entry.
     states: Vec<Records>,
 }
 
 fn bucket() -> ShardState {
     let name = "strong".parse().expect("a name");
-    Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 1)
+    Bucket::open(BucketId(0), name, BucketPolicy::strong(), Arc::new(MemoryEngine::new()), 1)
         .expect("a bucket")
         .shard
 }
@@ -41,9 +41,10 @@ fn records(bucket: &ShardState) -> Result<Records, Error> {
     bucket.shard_page(ALL).map(|page| page.records)
 }
 
-fn follow(replica: &ShardState, entry: &[u8], fetching: &Fetching) {
-    let spliced = replica.resolve_splices(entry, fetching).expect("memory is readable");
-    replica.apply(entry, &spliced, &[]).expect("it is stored");
+fn follow(replica: &ShardState, changes: &Bytes, fetching: &Fetching) {
+    replica
+        .apply(replica.table(Position(0)), Committed { changes, fetching, notes: &[] })
+        .expect("it is applied");
 }
 
 impl Leader {
@@ -56,6 +57,7 @@ impl Leader {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let mut workspace = crate::Workspace::default();
         let mut proposal = Proposal::new(&self.bucket, self.revision, context, &mut workspace);
+        proposal.follow_entries(self.bucket.table(Position(0)));
         proposal.allow_changes(Room::Ample);
         if may_splice {
             proposal.allow_splices(0, usize::MAX);
@@ -63,7 +65,7 @@ impl Leader {
         requests(&mut proposal);
         let proposed = proposal.finish();
         assert_eq!(proposed.revision - self.revision, changes::each(&proposed.changes).count() as u64);
-        self.bucket.apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
+        follow(&self.bucket, &proposed.changes, &Fetching::default());
         self.revision = proposed.revision;
         self.bytes += proposed.growth;
         let state = records(&self.bucket).expect("no damage");

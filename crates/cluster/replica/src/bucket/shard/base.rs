@@ -1,0 +1,161 @@
+//! The records on which a proposal or a transaction runs: the applied ones, under the entries that a leader has in flight.
+
+use std::cell::Cell as Flag;
+
+use bytes::Bytes;
+use slipring_model::{Error, Position, record_name};
+use slipring_service::Cell;
+
+use super::fetched::Fetched;
+use crate::bucket::RecordStore;
+use crate::bucket::records::table::ShardTable;
+
+/// The records before a proposal or a transaction.
+#[derive(Clone, Copy)]
+pub(crate) struct Base<'b> {
+    pub(crate) bucket: &'b RecordStore,
+    overlay: Overlay<'b>,
+}
+
+#[derive(Clone, Copy)]
+enum Overlay<'b> {
+    None,
+    /// The staged versions of a table. The flag is set once a result may depend on them.
+    InFlight(&'b ShardTable, &'b Flag<bool>),
+    /// It replaces all stored records, because they belong to other nodes.
+    Fetched(&'b Fetched),
+}
+
+impl<'b> Base<'b> {
+    #[inline(always)]
+    pub(crate) fn stored(bucket: &'b RecordStore) -> Self {
+        Self { bucket, overlay: Overlay::None }
+    }
+
+    pub(super) fn after_staged(
+        bucket: &'b RecordStore,
+        table: &'b ShardTable,
+        is_seen: &'b Flag<bool>,
+    ) -> Self {
+        let has_staged = !table.lock().staged.is_empty();
+        Self { bucket, overlay: if has_staged { Overlay::InFlight(table, is_seen) } else { Overlay::None } }
+    }
+
+    pub(super) fn across_shards(bucket: &'b RecordStore, fetched: &'b Fetched) -> Self {
+        Self { bucket, overlay: Overlay::Fetched(fetched) }
+    }
+
+    /// Present in a transaction across shards.
+    #[inline]
+    pub(super) fn fetched(self) -> Option<&'b Fetched> {
+        if let Overlay::Fetched(fetched) = self.overlay { Some(fetched) } else { None }
+    }
+
+    /// The table with the entries in flight. The caller counts as having seen them.
+    fn in_flight(self) -> Option<&'b ShardTable> {
+        let Overlay::InFlight(table, is_seen) = self.overlay else { return None };
+        is_seen.set(true);
+        Some(table)
+    }
+
+    /// Whether these are the stored records.
+    pub(super) fn is_stored(self) -> bool {
+        matches!(self.overlay, Overlay::None)
+    }
+
+    /// Notes that a result depends on more than single records, such as the revision.
+    pub(super) fn see_all(self) {
+        self.in_flight();
+    }
+
+    /// Shows `with` the record that the entries in flight leave, if they change it.
+    #[inline(always)]
+    fn with_changed<R>(
+        self,
+        position: Position,
+        name: &[u8],
+        with: impl FnOnce(Option<&Bytes>) -> R,
+    ) -> Option<R> {
+        match self.overlay {
+            Overlay::None => None,
+            Overlay::InFlight(table, is_seen) => {
+                let result = table.lock().rows.find_staged(position, name).map(with)?;
+                is_seen.set(true);
+                Some(result)
+            }
+            Overlay::Fetched(fetched) => Some(with(fetched.record(name))),
+        }
+    }
+
+    /// The record that the entries in flight leave, if they change it.
+    pub(super) fn changed(self, name: &[u8]) -> Option<Option<Bytes>> {
+        if self.is_stored() {
+            return None;
+        }
+        self.with_changed(Position::of(name), name, |record| record.cloned())
+    }
+
+    /// The chosen names among those of the records that the entries in flight change.
+    pub(super) fn changed_names(self, is_chosen: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
+        let Some(table) = self.in_flight() else { return Vec::new() };
+        table.lock().rows.staged_names().filter(|name| is_chosen(name)).map(Bytes::copy_from_slice).collect()
+    }
+
+    /// The changes of each entry in flight, oldest first.
+    pub(super) fn entries(self) -> Vec<Bytes> {
+        let Some(table) = self.in_flight() else { return Vec::new() };
+        table.lock().staged.iter().map(|entry| entry.changes.clone()).collect()
+    }
+
+    /// As [`RecordStore::read`].
+    #[inline(always)]
+    pub(crate) fn read(
+        self,
+        position: Position,
+        name: &[u8],
+        with: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), Error> {
+        match self.with_changed(position, name, |record| with(record.map(|record| &record[..]))) {
+            Some(()) => Ok(()),
+            None => self.bucket.read(position, name, with),
+        }
+    }
+
+    /// As [`RecordStore::cell`].
+    #[inline]
+    pub(super) fn record(self, position: Position, name: &[u8]) -> Result<Option<Bytes>, Error> {
+        // A slice would keep the whole entry in the page cache.
+        let mut copy = None;
+        self.read(position, name, &mut |record| copy = record.map(Bytes::copy_from_slice))?;
+        Ok(copy)
+    }
+
+    /// Whether a key has a cell that `counts`, after the clearings of `header`. `None` if so many stored records do not tell.
+    pub(super) fn has_cell(
+        self,
+        name: &[u8],
+        header: &Cell<'_>,
+        records_max: usize,
+        counts: impl Fn(&[u8], &Cell<'_>) -> bool,
+    ) -> Result<Option<bool>, Error> {
+        let cleared = header.cleared().unwrap_or_default();
+        let mut changed_count = 0;
+        let fetched = self.fetched().map_or(&[][..], |fetched| fetched.cells_of(name));
+        let changed = self.changed_names(|cell| record_name::subkey_under(name, cell).is_some());
+        for cell_name in changed.iter().chain(fetched) {
+            changed_count += 1;
+            if let Some(Some(record)) = self.changed(cell_name)
+                && counts(cell_name, &crate::bucket::decode(Some(&record))?.after(&cleared))
+            {
+                return Ok(Some(true));
+            }
+        }
+        if self.fetched().is_some() {
+            return Ok(Some(false));
+        }
+        let is_current = |cell_name: &[u8], _: &[u8], cell: &Cell<'_>| {
+            self.changed(cell_name).is_none() && counts(cell_name, cell)
+        };
+        self.bucket.has_member(name, header, records_max.saturating_add(changed_count), is_current)
+    }
+}

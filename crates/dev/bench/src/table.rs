@@ -256,6 +256,18 @@ fn collections(table: &mut Table) {
             table.add(group.time(Duration::from_millis(500)), family.name, about, work);
         }
     }
+    let small = Group::new("traffic", STRONG).peers(small.peers).keys(20_000).rounds(1);
+    let confined = STRONG.with(Variant::Confined { bytes: 256 * MIB });
+    let beyond_memory = Group::new("traffic-large", confined).keys(MILLION).long();
+    for (group, about) in [
+        (small, "the CPU time of what this application sends"),
+        (beyond_memory, "the same, with ten times more data than memory; needs root"),
+    ] {
+        for family in sweep::APPLICATIONS {
+            let work = |server: &mut Server, size| sweep::measure(server, family, size);
+            table.add(group.time(Duration::from_millis(500)), family.name, about, work);
+        }
+    }
 }
 
 /// A program with an embedded node, beside the same program with a Redis client.

@@ -41,7 +41,8 @@ enum Data {
 #[derive(Clone, Copy)]
 enum Case {
     Pipelined(&'static str),
-    /// A call that may read or write a whole large key. A pipeline of them could take minutes.
+    /// A call that may read or write a whole large key, of which a pipeline could take minutes. Or one whose client needs each
+    /// reply before it goes on, as after `WATCH` or a blocking pop.
     Alone(&'static str),
 }
 
@@ -197,6 +198,91 @@ pub(crate) const FAMILIES: &[Family] = &[
             Pipelined("INFO"),
             Pipelined("PUBLISH news {value}"),
             Pipelined("EVAL \"return 1\" 0"),
+        ],
+    },
+];
+
+/// The traffic of applications, modelled on their commands. With a million keys, each family has about 2.5 GB.
+pub(crate) const APPLICATIONS: &[Family] = &[
+    Family {
+        name: "sidekiq",
+        data: &[Each("LPUSH queue:default {value:1200}; ZADD schedule {n} {value:600}")],
+        cases: &[
+            Pipelined("MULTI; SADD queues default; LPUSH queue:default {value:300}; EXEC"),
+            Alone("LPUSH queue:critical {value:300}; BRPOP queue:critical queue:default 2"),
+            Pipelined("ZADD schedule {n} {value:300}"),
+            Pipelined(
+                "EVAL \"local due = redis.call('zrangebyscore', KEYS[1], '-inf', ARGV[1], 'limit', 0, 1) \
+                 if due[1] then redis.call('zrem', KEYS[1], due[1]) return due[1] end\" 1 schedule {n}; ZADD schedule {n} {value:300}",
+            ),
+            Pipelined(
+                "MULTI; INCRBY stat:processed 7; SADD processes host:{few}; EXISTS host:{few}; \
+                 HSET host:{few} info {value:400} busy 3 beat {n} quiet false; EXPIRE host:{few} 60; RPOP signals:{few}; EXEC",
+            ),
+        ],
+    },
+    Family {
+        name: "celery",
+        data: &[Each("LPUSH celery {value:1200}; SET task-meta-{key} {value:1200} EX 86400")],
+        cases: &[
+            Pipelined("SMEMBERS binding.celery; LPUSH celery {value:900}"),
+            Alone("LPUSH celery {value:900}; BRPOP celery celery:3 celery:6 celery:9 1"),
+            Pipelined(
+                "MULTI; ZADD unacked_index {n} {key}; HSET unacked {key} {value:1000}; EXEC; \
+                 MULTI; ZREM unacked_index {key}; HDEL unacked {key}; EXEC",
+            ),
+            Pipelined(
+                "GET task-meta-{key}; SETEX task-meta-{key} 86400 {value:300}; PUBLISH task-meta-{key} {value:300}",
+            ),
+        ],
+    },
+    Family {
+        name: "rq",
+        data: &[Each(
+            "HSET job:{key} status queued origin default data {value:2300}; RPUSH queue:default {key}",
+        )],
+        cases: &[
+            Pipelined(
+                "MULTI; SADD queues queue:default; HSET job:{key} status queued; \
+                 HSET job:{key} origin default data {value:300} description {value:60} timeout 180; RPUSH queue:default {key}; EXEC",
+            ),
+            Pipelined("LMOVE queue:default queue:default LEFT RIGHT; HGETALL job:{key}"),
+            Pipelined(
+                "MULTI; HSET worker:{few} state busy current_job {key}; EXPIRE worker:{few} 480; \
+                 ZADD wip:default {n} {key}; HSET job:{key} status started; EXEC",
+            ),
+            Pipelined(
+                "MULTI; XADD results:{key} MAXLEN ~ 10 * type 1 return_value {value}; EXPIRE results:{key} 500; \
+                 ZREM wip:default {key}; ZADD finished:default {n} {key}; EXPIRE job:{key} 500; EXEC",
+            ),
+        ],
+    },
+    Family {
+        name: "juicefs",
+        data: &[Each(
+            "SET i{key} {value:71}; HSET d{few} name{key} {value:9}; RPUSH c{key}_0 {value:24}{times:96}",
+        )],
+        cases: &[
+            Pipelined("HGET d{few} name{key}; GET i{key}"),
+            Alone(
+                "WATCH i{key}; GET i{key}; HGET d{few} new{key}; \
+                 MULTI; HSET d{few} new{key} {value:9}; SET i{key} {value:71}; SET n{key} {value:71}; INCR totalInodes; EXEC",
+            ),
+            Alone(
+                "WATCH i{key}; GET i{key}; MULTI; RPUSH c{key}_0 {value:24}; SET i{key} {value:71}; INCRBY usedSpace 4096; EXEC",
+            ),
+            Pipelined("LRANGE c{key}_0 0 -1"),
+            Alone("HSCAN d{few} 0 COUNT 10000; MGET i{n}{times:100}"),
+        ],
+    },
+    Family {
+        name: "sessions",
+        data: &[Each("SET sess:{key} {value:2500} EX 86400"), Few("SET cart:{key} {value:100000} EX 86400")],
+        cases: &[
+            Pipelined("GET sess:{key}; EXPIRE sess:{key} 86400"),
+            Pipelined("GET sess:{key}; SET sess:{key} {value:2500} EX 86400"),
+            Pipelined("SET login:{key} {value:300} NX EX 1800; DEL login:{key}"),
+            Alone("TTL cart:{few}; EXPIRE cart:{few} 86400"),
         ],
     },
 ];

@@ -42,3 +42,6 @@ pub use ordered_map::OrderedMap;
 pub use recount::{Recount, recount};
 pub use rewrites::{is_unmodified, may_be_unmodified};
 pub use walk::{child_pages, has_all_pages};
+
+/// The protocol version from which a cluster may store [packed collections](slipring_service::keyspace::Source::packs_collections).
+pub const PACKING_LEVEL: u8 = 15;

@@ -15,6 +15,7 @@ use slipring_replica::locks::Locks;
 use slipring_replica::{Proposal, Workspace};
 use slipring_ring::SplitStage;
 use slipring_service::{Context, KeyEvent};
+use slipring_types::PACKING_LEVEL;
 
 use super::apply::image_bytes_max;
 use super::own_log::OwnLog;
@@ -135,6 +136,9 @@ impl InFlight {
         proposal.allow_splices(log_start, image_bytes_max(ctx) as usize);
         if !ctx.view.layout.is_being_filled(ctx.bucket.id) {
             proposal.allow_detaching();
+        }
+        if ctx.view.layout.has_used(PACKING_LEVEL) {
+            proposal.allow_packing();
         }
         proposal.follow_flush(self.flushed_until);
         if ctx.view.layout.records_edits(ctx.bucket.id) {

@@ -259,6 +259,9 @@ impl<'t> Transaction<'t> {
             workspace,
         );
         proposal.allow_detaching();
+        if view.layout.has_used(slipring_types::PACKING_LEVEL) {
+            proposal.allow_packing();
+        }
         if view.layout.records_edits(id) {
             proposal.record_edits();
         }

@@ -120,6 +120,10 @@ impl Source for Index {
         Ok(self.pages.get(&number).cloned())
     }
 
+    fn packs_collections(&self) -> bool {
+        true
+    }
+
     fn keys(&self, _: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
         Err(damaged())
     }

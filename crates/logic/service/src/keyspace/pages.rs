@@ -131,6 +131,11 @@ impl Keyspace<'_> {
         self.source.frees_detached()
     }
 
+    /// See [`Source::packs_collections`](super::Source::packs_collections). If keys merge, pages never leave the node's memory.
+    pub fn packs_collections(&self) -> bool {
+        self.merges || self.source.packs_collections()
+    }
+
     /// Makes the unsaved edits of a key a part of the transaction.
     pub fn save_pages(&self, key: &Bytes) -> Result<(), Error> {
         if let Some(key) = self.cached_key(key)? {

@@ -75,6 +75,11 @@ pub trait Source {
         false
     }
 
+    /// Whether everyone who may read the changes knows packed collections. Otherwise they keep the forms of 0.1.4.
+    fn packs_collections(&self) -> bool {
+        false
+    }
+
     /// Whether the pages of a new collection get an [object](super::Home).
     fn has_objects(&self) -> bool {
         false

@@ -96,6 +96,7 @@ pub struct Proposal<'b> {
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,
     may_detach: bool,
+    may_pack: bool,
     /// While a split is prepared: the number of shards by which an object must stay with its key. Otherwise 1.
     object_shards: u8,
     /// The objects that may have lost their keys.
@@ -280,6 +281,7 @@ impl<'b> Proposal<'b> {
             open: None,
             log_start: None,
             may_detach: false,
+            may_pack: false,
             object_shards: 1,
             doubted_objects,
             image_bytes_max: 0,
@@ -364,6 +366,12 @@ impl<'b> Proposal<'b> {
     pub fn allow_splices(&mut self, log_start: u64, image_bytes_max: usize) {
         self.log_start = Some(log_start);
         self.image_bytes_max = image_bytes_max;
+    }
+
+    /// Lets commands pack the collections that they change, which 0.1.4 cannot read.
+    #[inline]
+    pub fn allow_packing(&mut self) {
+        self.may_pack = true;
     }
 
     /// Makes the entry contain the [edits](changes::edits) of collections.

@@ -271,6 +271,10 @@ impl Source for Reader<'_, '_> {
         self.proposal.borrow().may_detach
     }
 
+    fn packs_collections(&self) -> bool {
+        self.proposal.borrow().may_pack
+    }
+
     fn has_objects(&self) -> bool {
         // Planted bug: new collections keep their pages under their key. The tests of the migration begin so.
         !slipring_model::planted("PagesUnderKeys")

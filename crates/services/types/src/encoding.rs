@@ -60,9 +60,10 @@ impl<'g> Gap<'g> {
     }
 
     #[inline(always)]
-    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.raw(bytes);
+    pub(crate) fn zeros(&mut self, count: usize) {
+        if count > 0 {
+            self.0.split_off_mut(..count).expect("the gap was measured").fill(0);
+        }
     }
 
     #[inline(always)]

@@ -1,27 +1,33 @@
-//! The bytes of one node of a tree.
+//! The bytes of one node of a tree: a header with its [shape](NodeShape), and then its entries.
 //!
-//! A node is its height and then its entries, each two strings with their lengths. An entry of an inner node has the beginning of the
-//! child's first key, its page and its count.
+//! The key of an inner entry is a *separator*: the beginning of the child's first key, which may have been removed since. Its value
+//! has the child's page and count.
+//! There is no directory of offsets, so an edit replaces one range of the node and leaves all other bytes as they are.
 
-use std::cmp::Ordering;
+mod build;
+mod search;
+mod shape;
+
 use std::ops::{Deref, Range};
 
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::keyspace::damaged;
-use slipring_service::varint::{take_sized, take_varint, varint_bytes};
+use slipring_service::varint::{encode_varint, take_varint, varint_bytes};
+
+pub(crate) use build::{Nodes, build, rebuild};
+pub(crate) use search::Place;
+pub(crate) use shape::{NodeShape, Packing};
 
 use crate::encoding::Gap;
 
 /// A change rewrites one node on each level, so nodes are small.
 pub(crate) const NODE_BYTES: usize = 1024;
-/// An inner node has at most so many bytes of a key.
+/// An inner node has at most this many bytes of a key.
 pub(crate) const SEPARATOR_BYTES: usize = 40;
-/// The offset of the first entry.
-pub(crate) const HEIGHT_BYTES: usize = 1;
 
-/// A length, and two numbers of up to ten bytes.
-const CHILD_VALUE_BYTES_MAX: usize = 21;
+/// A key of up to this many bytes is completed without an allocation.
+const SHORT_KEY_BYTES: usize = 96;
 
 /// A key and its value.
 pub(crate) type Entry<'e> = (&'e [u8], &'e [u8]);
@@ -37,17 +43,37 @@ pub(crate) enum Node<'n> {
     Borrowed(&'n [u8]),
 }
 
-/// An entry of an inner node.
-pub(crate) struct Child<'n> {
-    pub(crate) count: usize,
-    pub(crate) page: u64,
-    pub(crate) separator: &'n [u8],
+/// A node whose header has been read.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeView<'n> {
+    bytes: &'n [u8],
+    pub(crate) shape: NodeShape,
 }
 
-/// The entries of a node that are not read yet.
+/// The value of an entry of an inner node.
+#[derive(Clone, Copy)]
+pub(crate) struct Child {
+    pub(crate) page: u64,
+    /// The number of entries in the leaves below it.
+    pub(crate) count: usize,
+}
+
+/// The entries of a node that are not read yet. Their keys lack the bytes that the node stores once.
 pub(crate) struct Entries<'n> {
-    rest: &'n [u8],
-    node_bytes: usize,
+    node: NodeView<'n>,
+    offset: usize,
+}
+
+/// Completes the stored keys of one node.
+pub(crate) struct KeyBuffer<'n> {
+    prefix: &'n [u8],
+    infix: &'n [u8],
+    /// The offsets of the infix and of the tail in a whole key.
+    infix_at: usize,
+    tail_at: usize,
+    /// The last key, if it was short. The shared bytes stay in their places.
+    short: [u8; SHORT_KEY_BYTES],
+    long: Vec<u8>,
 }
 
 impl Deref for Node<'_> {
@@ -73,73 +99,173 @@ impl Node<'_> {
     }
 }
 
-impl<'n> Child<'n> {
-    /// The entry for a node that is not empty.
-    #[inline]
-    pub(crate) fn new(node: &'n [u8], page: u64, count: usize) -> Result<Self, Error> {
-        let (first, _) = Entries::of(node).next().ok_or_else(damaged)?;
-        Ok(Self { count, page, separator: first.get(..SEPARATOR_BYTES).unwrap_or(first) })
+impl<'n> NodeView<'n> {
+    #[inline(always)]
+    pub(crate) fn of(node: &'n [u8]) -> Result<Self, Error> {
+        // An empty root has not even a height.
+        let bytes = if node.is_empty() { &[0] } else { node };
+        let shape = NodeShape::read(bytes);
+        if shape.suits(bytes.len()) { Ok(Self { bytes, shape }) } else { Err(damaged()) }
+    }
+
+    /// The bytes of the node.
+    #[inline(always)]
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
     }
 
     #[inline(always)]
-    pub(crate) fn of((separator, mut value): Entry<'n>) -> Result<Self, Error> {
+    pub(crate) fn entries(&self) -> Entries<'n> {
+        self.entries_at(self.shape.header_bytes())
+    }
+
+    #[inline(always)]
+    pub(crate) fn entries_at(&self, offset: usize) -> Entries<'n> {
+        Entries { node: *self, offset }
+    }
+
+    /// A node with only the entries in a range of bytes.
+    pub(crate) fn part(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
+        let header = self.bytes.get(..self.shape.header_bytes()).ok_or_else(damaged)?;
+        Ok([header, self.bytes.get(range).ok_or_else(damaged)?].concat())
+    }
+
+    /// The bytes that some new entries would take here. `None` if they need another shape.
+    #[inline]
+    pub(crate) fn measure(&self, entries: &[Entry<'_>]) -> Option<usize> {
+        if self.shape.shared_bytes() > 0 {
+            let (prefix, infix) = self.shared();
+            let infix_at = prefix.len() + self.shape.infix_at();
+            for (key, _) in entries {
+                if !key.starts_with(prefix) || !key.get(infix_at..)?.starts_with(infix) {
+                    return None;
+                }
+            }
+        }
+        self.shape.measure(entries)
+    }
+
+    #[inline(always)]
+    pub(crate) fn key_buffer(&self) -> KeyBuffer<'n> {
+        let (prefix, infix) = self.shared();
+        let infix_at = prefix.len() + self.shape.infix_at();
+        let tail_at = infix_at + infix.len();
+        let mut buffer = KeyBuffer { prefix, infix, infix_at, tail_at, short: [0; _], long: Vec::new() };
+        if tail_at > 0 && tail_at <= SHORT_KEY_BYTES {
+            let (front, back) = buffer.short.split_at_mut(infix_at);
+            Gap(front).raw(prefix);
+            Gap(back).raw(infix);
+        }
+        buffer
+    }
+
+    /// The number of entries in the leaves below the node.
+    pub(crate) fn count(&self) -> Result<usize, Error> {
+        if self.shape.height() == 0 {
+            return Ok(self.entries().advance(usize::MAX));
+        }
+        let mut count = 0_usize;
+        for (_, value) in self.entries() {
+            count = count.checked_add(Child::of(value)?.count).ok_or_else(damaged)?;
+        }
+        Ok(count)
+    }
+
+    /// The number of entries before an offset.
+    #[inline]
+    pub(crate) fn entries_before(&self, offset: usize) -> usize {
+        Self { bytes: self.bytes.get(..offset).unwrap_or_default(), ..*self }.entries().advance(usize::MAX)
+    }
+
+    /// The child at an offset, the offset of its count, and the offset of the next child.
+    #[inline(always)]
+    pub(crate) fn child_at(&self, offset: usize) -> Result<(Child, usize, usize), Error> {
+        let mut entries = self.entries_at(offset);
+        let Some((_, value)) = entries.next() else { return Err(damaged()) };
+        let child = Child::of(value)?;
+        let value_at = value.as_ptr().addr() - self.bytes.as_ptr().addr();
+        Ok((child, value_at + varint_bytes(child.page), entries.offset()))
+    }
+
+    /// Appends the entry that stands for this node in its parent, in the plain shape. The node must not be empty.
+    pub(crate) fn describe(&self, child: Child, out: &mut EntryBytes) -> Result<(), Error> {
+        let (stored, _) = self.entries().next().ok_or_else(damaged)?;
+        let mut buffer = self.key_buffer();
+        let first = buffer.complete(stored)?;
+        let separator = first.get(..SEPARATOR_BYTES).unwrap_or(first);
+        out.push(separator.len() as u8);
+        out.extend_from_slice_copy(separator);
+        out.push((varint_bytes(child.page) + varint_bytes(child.count as u64)) as u8);
+        encode_varint(child.page, |byte| out.push(byte));
+        encode_varint(child.count as u64, |byte| out.push(byte));
+        Ok(())
+    }
+
+    /// The prefix and the infix of all keys.
+    #[inline(always)]
+    fn shared(&self) -> (&'n [u8], &'n [u8]) {
+        self.shape.shared_in(self.bytes)
+    }
+}
+
+impl KeyBuffer<'_> {
+    /// The whole key of an entry.
+    #[inline(always)]
+    pub(crate) fn complete<'k>(&'k mut self, stored: &'k [u8]) -> Result<&'k [u8], Error> {
+        if self.tail_at == 0 {
+            return Ok(stored);
+        }
+        let head_at = self.prefix.len();
+        let Some((head, tail)) = stored.split_at_checked(self.infix_at - head_at) else {
+            return Err(damaged());
+        };
+        let Some(key) = self.short.get_mut(..self.tail_at + tail.len()) else {
+            self.long = [self.prefix, head, self.infix, tail].concat();
+            return Ok(&self.long);
+        };
+        if !head.is_empty() {
+            Gap(key.split_at_mut(head_at).1).raw(head);
+        }
+        Gap(key.split_at_mut(self.tail_at).1).raw(tail);
+        Ok(key)
+    }
+}
+
+impl Child {
+    #[inline(always)]
+    fn of(mut value: &[u8]) -> Result<Self, Error> {
         let Some(page) = take_varint(&mut value) else { return Err(damaged()) };
         let Some(count) = take_varint(&mut value) else { return Err(damaged()) };
-        Ok(Self { count: count as usize, page, separator })
+        Ok(Self { page, count: count as usize })
     }
-
-    /// Appends this entry.
-    pub(crate) fn append_to(&self, entries: &mut EntryBytes) {
-        entries.push(self.separator.len() as u8);
-        entries.extend_from_slice_copy(self.separator);
-        append_child_value(entries, self.page, self.count);
-    }
-}
-
-/// The length of the part of a child's entry that follows its separator.
-#[inline]
-pub(crate) fn child_value_bytes(page: u64, count: usize) -> usize {
-    1 + varint_bytes(page) + varint_bytes(count as u64)
-}
-
-/// Appends that part.
-#[inline]
-pub(crate) fn append_child_value(entries: &mut EntryBytes, page: u64, count: usize) {
-    let mut value = [0; CHILD_VALUE_BYTES_MAX];
-    let length = child_value_bytes(page, count);
-    let mut gap = Gap(&mut value);
-    gap.number(length as u64 - 1);
-    gap.number(page);
-    gap.number(count as u64);
-    entries.extend_from_slice_copy(value.split_at(length).0);
 }
 
 impl<'n> Entries<'n> {
-    #[inline(always)]
-    pub(crate) fn of(node: &'n [u8]) -> Self {
-        Self::at(node, HEIGHT_BYTES)
-    }
-
-    #[inline(always)]
-    pub(crate) fn at(node: &'n [u8], offset: usize) -> Self {
-        // An empty root has not even a height.
-        Self { rest: node.get(offset..).unwrap_or_default(), node_bytes: node.len().max(HEIGHT_BYTES) }
+    /// Reads entries in the plain shape, without a header before them.
+    #[inline]
+    pub(crate) fn plain(entries: &'n [u8]) -> Self {
+        Self { node: NodeView { bytes: entries, shape: NodeShape::plain(0) }, offset: 0 }
     }
 
     /// The offset of the next entry in the node.
     #[inline(always)]
     pub(crate) fn offset(&self) -> usize {
-        self.node_bytes.wrapping_sub(self.rest.len())
+        self.offset
     }
 
     #[inline(always)]
     pub(crate) fn are_done(&self) -> bool {
-        self.rest.is_empty()
+        self.offset >= self.node.len()
     }
 
     /// Moves past up to `count` entries, and returns their number.
     #[inline]
     pub(crate) fn advance(&mut self, count: usize) -> usize {
+        if let Some(stride) = self.node.shape.stride() {
+            let passed = count.min(self.node.len().saturating_sub(self.offset) / stride);
+            self.offset += passed * stride;
+            return passed;
+        }
         let mut passed = 0;
         while passed < count && self.next().is_some() {
             passed += 1;
@@ -149,9 +275,9 @@ impl<'n> Entries<'n> {
 
     /// The next entry of an inner node, which must have one.
     #[inline(always)]
-    pub(crate) fn next_child(&mut self) -> Result<Child<'n>, Error> {
-        let Some(entry) = self.next() else { return Err(damaged()) };
-        Child::of(entry)
+    pub(crate) fn next_child(&mut self) -> Result<Child, Error> {
+        let Some((_, value)) = self.next() else { return Err(damaged()) };
+        Child::of(value)
     }
 }
 
@@ -160,82 +286,26 @@ impl<'n> Iterator for Entries<'n> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Entry<'n>> {
-        // In most entries, each length has one byte.
-        if let [key_bytes @ ..0x80, rest @ ..] = self.rest
-            && let Some((key, [value_bytes @ ..0x80, rest @ ..])) =
-                rest.split_at_checked(usize::from(*key_bytes))
-        {
-            let (value, rest) = rest.split_at_checked(usize::from(*value_bytes))?;
-            self.rest = rest;
-            return Some((key, value));
-        }
-        Some((take_sized(&mut self.rest)?, take_sized(&mut self.rest)?))
+        let NodeView { bytes, shape } = self.node;
+        let key = shape.key.locate(bytes, self.offset)?;
+        let value = shape.value.locate(bytes, key.end)?;
+        let end = shape.stride().map_or(value.end, |stride| self.offset + stride);
+        let entry = (bytes.get(key)?, bytes.get(..end)?.get(value)?);
+        self.offset = end;
+        Some(entry)
     }
 }
 
+/// The number of levels below a node.
 #[inline(always)]
 pub(crate) fn height(node: &[u8]) -> u8 {
-    node.first().copied().unwrap_or(0)
-}
-
-/// The separator of the entry at an offset in an inner node, and the offset of the next entry. Each length there has one byte.
-#[inline(always)]
-pub(crate) fn separator_at(node: &[u8], offset: usize) -> Option<(&[u8], usize)> {
-    const { assert!(SEPARATOR_BYTES < 0x80) };
-    let value_at = offset.wrapping_add(1 + usize::from(*node.get(offset)?));
-    let next = value_at.wrapping_add(1 + usize::from(*node.get(value_at)?));
-    Some((node.get(offset.wrapping_add(1)..value_at)?, next))
+    node.first().map_or(0, |first| first & !shape::PACKED)
 }
 
 /// The children of a node. A leaf has none.
-pub(crate) fn children(node: &[u8]) -> Result<Vec<Child<'_>>, Error> {
-    if height(node) == 0 { Ok(Vec::new()) } else { Entries::of(node).map(Child::of).collect() }
-}
-
-/// The number of entries in the leaves below a node.
-pub(crate) fn count(node: &[u8]) -> Result<usize, Error> {
+pub(crate) fn children(node: &[u8]) -> Result<Vec<Child>, Error> {
     if height(node) == 0 {
-        return Ok(Entries::of(node).count());
+        return Ok(Vec::new());
     }
-    Entries::of(node).map(|entry| Ok(Child::of(entry)?.count)).sum()
-}
-
-/// Compares keys. Most differ in their first eight bytes, which are a score, a hash or a time.
-#[inline(always)]
-pub(crate) fn compare(one: &[u8], other: &[u8]) -> Ordering {
-    match (one.first_chunk(), other.first_chunk()) {
-        (Some(one), Some(other)) if one != other => u64::from_be_bytes(*one).cmp(&u64::from_be_bytes(*other)),
-        _ => one.cmp(other),
-    }
-}
-
-/// The length of a string's encoding.
-#[inline(always)]
-pub(crate) fn string_bytes(length: usize) -> usize {
-    varint_bytes(length as u64) + length
-}
-
-/// Cuts a node at the offset `cut` if both sides fit, and otherwise into nodes of about equal size. An empty node gives none.
-pub(crate) fn split(node: &[u8], cut: Option<usize>) -> Vec<Vec<u8>> {
-    let goal = node.len() / node.len().div_ceil(NODE_BYTES);
-    let piece = |bytes: Range<usize>| [&[height(node)], node.get(bytes).unwrap_or_default()].concat();
-    if let Some(cut) = cut.filter(|cut| *cut <= NODE_BYTES && HEIGHT_BYTES + node.len() - cut <= NODE_BYTES) {
-        return vec![piece(HEIGHT_BYTES..cut), piece(cut..node.len())];
-    }
-    let mut pieces = Vec::new();
-    let mut entries = Entries::of(node);
-    let mut open = HEIGHT_BYTES..HEIGHT_BYTES;
-    while entries.next().is_some() {
-        let is_full =
-            HEIGHT_BYTES + open.len() >= goal || HEIGHT_BYTES + entries.offset() - open.start > NODE_BYTES;
-        if is_full && !open.is_empty() {
-            pieces.push(piece(open.clone()));
-            open.start = open.end;
-        }
-        open.end = entries.offset();
-    }
-    if !open.is_empty() {
-        pieces.push(piece(open));
-    }
-    pieces
+    NodeView::of(node)?.entries().map(|(_, value)| Child::of(value)).collect()
 }

@@ -18,15 +18,22 @@ use slipring_service::varint::varint_bytes;
 use crate::encoding::{Gap, fields};
 use crate::fault::Done;
 use crate::members;
-use crate::node::Node;
+use crate::node::{Node, Packing};
 
-/// The version of the format of collections. It is the first number of a header.
-const FORMAT: u64 = 1;
+/// The version of the format of collections. It is the first number of a header; 2 is that of a header with a home.
+const PLAIN_FORMAT: u64 = 1;
+/// The version of a collection that may have packed parts. 0.1.4 rejects each command on it.
+const PACKED_FORMAT: u64 = 3;
+
+/// A collection that has needed more pages is far smaller than in Redis, and can afford spare bytes.
+const DENSE_PAGES_MAX: u64 = 16;
 
 pub(crate) struct Pages<'k> {
     pub(crate) keys: &'k Keyspace<'k>,
     pub(crate) key: Bytes,
     kind: Kind,
+    /// Whether changes may have forms that 0.1.4 cannot read: packed nodes, sets of integers, and the schemas of streams.
+    pub(crate) may_pack: bool,
     pub(crate) exists: bool,
     pub(crate) expires_at: Option<u64>,
     /// The number of the next page.
@@ -49,6 +56,7 @@ impl<'k> Pages<'k> {
         let mut expires_at = default_expiry(keys);
         let mut next = 1;
         let mut known = None;
+        let mut may_pack = keys.packs_collections();
         if let Some(header) = keys.get(key)? {
             if header.kind != kind {
                 return Err(WRONG_TYPE.into());
@@ -59,7 +67,11 @@ impl<'k> Pages<'k> {
             if keys.merges && rest.is_empty() {
                 known = Some(keys.known_members(key)?);
             } else {
-                let ([FORMAT, stored_next], trees) = fields(&rest)? else { return Err(damaged().into()) };
+                let ([format @ (PLAIN_FORMAT | PACKED_FORMAT), stored_next], trees) = fields(&rest)? else {
+                    return Err(damaged().into());
+                };
+                // The layout of this node may be older than that of the last writer.
+                may_pack |= format == PACKED_FORMAT;
                 next = stored_next;
                 rest.advance(rest.len() - trees.len());
             }
@@ -68,6 +80,7 @@ impl<'k> Pages<'k> {
             keys,
             key: key.clone(),
             kind,
+            may_pack,
             exists,
             expires_at,
             next,
@@ -155,6 +168,14 @@ impl<'k> Pages<'k> {
         self.keys.page(&self.key, number).map(Node::Stored)
     }
 
+    pub(crate) fn packing(&self) -> Packing {
+        match self.may_pack {
+            false => Packing::Plain,
+            true if self.next <= DENSE_PAGES_MAX => Packing::Dense,
+            true => Packing::Roomy,
+        }
+    }
+
     /// Returns the number for a new page.
     pub(crate) fn allocate(&mut self) -> u64 {
         self.next += 1;
@@ -227,8 +248,9 @@ impl<'k> Pages<'k> {
             keys.put_members(key, std::mem::take(&mut self.members))?;
         }
         if !self.is_partial() {
-            let mut front = Gap::open(&mut header, 0..0, varint_bytes(FORMAT) + varint_bytes(self.next));
-            front.number(FORMAT);
+            let format = if self.may_pack { PACKED_FORMAT } else { PLAIN_FORMAT };
+            let mut front = Gap::open(&mut header, 0..0, varint_bytes(format) + varint_bytes(self.next));
+            front.number(format);
             front.number(self.next);
         }
         let value = header.into();

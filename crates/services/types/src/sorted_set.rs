@@ -33,7 +33,9 @@ pub(crate) struct SortedSet<'k> {
 impl<'k> SortedSet<'k> {
     pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
         let (pages, mut header) = Pages::open(keys, key, Kind::SortedSet)?;
-        let (order, tree) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
+        let mut order = Tree::take(&mut header)?;
+        order.pack_small_root(true);
+        let tree = Tree::take(&mut header)?;
         Ok(Self { pages, order, scores: Table { is_large: tree.len() > 0, tree } })
     }
 
@@ -69,12 +71,8 @@ impl<'k> SortedSet<'k> {
             let cursor = self.scores.seek(&self.pages, member)?;
             return Ok(Found { score: cursor.value.as_deref().map(score_in), cursor: Some(cursor) });
         }
-        let mut found = None;
-        self.each(0..self.len(), false, |stored, score| {
-            found = (stored == member).then_some(score);
-            Ok(found.is_none())
-        })?;
-        Ok(Found { score: found, cursor: None })
+        let found = self.order.find_suffix(&self.pages, size_of::<u64>(), member)?;
+        Ok(Found { score: found.map(|found| score_in(&found.key)), cursor: None })
     }
 
     /// Gives a member a score.

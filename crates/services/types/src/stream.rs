@@ -3,17 +3,20 @@
 pub(crate) mod groups;
 mod id;
 pub(crate) mod producers;
+mod schemas;
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::Operand::{Number, StreamId, Texts};
 use slipring_service::keyspace::{Keyspace, damaged};
-use slipring_service::varint::{put_sized, put_varint, take_sized, take_varint};
+use slipring_service::varint::{put_sized, put_varint, take_varint};
 
 pub(crate) use id::Id;
+pub(crate) use schemas::EntryFields;
+use schemas::Schemas;
 
 use crate::encoding::{NUMBER_BYTES_MAX, fields};
 use crate::fault::Done;
@@ -22,15 +25,16 @@ use crate::tree::Tree;
 
 pub(crate) struct Stream<'k> {
     pub(crate) pages: Pages<'k>,
-    pub(crate) entries: Tree,
+    entries: Tree,
     groups: Tree,
     pub(crate) last_id: Id,
     pub(crate) max_deleted_id: Id,
     pub(crate) entries_added: u64,
     /// The number of the next group or consumer.
     next_number: u64,
-    /// The amount by which `XSETID` has lowered `entries_added`, modulo 2^64. It is stored last, unless it is 0.
+    /// The amount by which `XSETID` has lowered `entries_added`, modulo 2^64. The header ends before it, if it is 0 and there are no schemas.
     uncounted: u64,
+    schemas: Schemas,
 }
 
 /// Differs after each addition or removal of entries, and after no other change of their stream.
@@ -57,12 +61,26 @@ impl EntriesVersion {
 impl<'k> Stream<'k> {
     pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
         let (pages, mut header) = Pages::open(keys, key, Kind::Stream)?;
-        let (entries, groups) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
+        let mut entries = Tree::take(&mut header)?;
+        entries.pack_small_root(true);
+        let groups = Tree::take(&mut header)?;
         let ([ms, sequence, deleted_ms, deleted_sequence, entries_added, next_number], mut rest) =
             if pages.exists { fields(&header)? } else { Default::default() };
         let uncounted = if rest.is_empty() { 0 } else { take_varint(&mut rest).ok_or_else(damaged)? };
         let (last_id, max_deleted_id) = (Id(ms, sequence), Id(deleted_ms, deleted_sequence));
-        Ok(Self { pages, entries, groups, last_id, max_deleted_id, entries_added, next_number, uncounted })
+        header.advance(header.len() - rest.len());
+        let schemas = Schemas::new(header);
+        Ok(Self {
+            pages,
+            entries,
+            groups,
+            last_id,
+            max_deleted_id,
+            entries_added,
+            next_number,
+            uncounted,
+            schemas,
+        })
     }
 
     /// A stream stays even if it is empty.
@@ -70,8 +88,11 @@ impl<'k> Stream<'k> {
         let (last, deleted) = (self.last_id, self.max_deleted_id);
         let numbers = [last.0, last.1, deleted.0, deleted.1, self.entries_added, self.next_number];
         let mut header = Tree::header(&[&self.entries, &self.groups], &numbers);
-        if self.uncounted != 0 {
+        // No entry refers to the schemas of an empty stream.
+        let schemas = if self.len() == 0 { &[] } else { self.schemas.stored() };
+        if self.uncounted != 0 || !schemas.is_empty() {
             put_varint(&mut header, self.uncounted);
+            header.extend_from_slice(schemas);
         }
         if self.len() == 0 && matches!(event, "xdel" | "xtrim") {
             self.pages.keys.note_emptied(&self.pages.key)?;
@@ -90,9 +111,12 @@ impl<'k> Stream<'k> {
 
     /// Adds an entry after all others. `words` are its fields and values in turn.
     pub(crate) fn add(&mut self, id: Id, words: &[Bytes]) -> Result<(), Error> {
-        let mut value = Vec::with_capacity(words.iter().map(|word| NUMBER_BYTES_MAX + word.len()).sum());
-        words.iter().for_each(|word| put_sized(&mut value, word));
-        self.pages.note_edit("add", &[("id", StreamId(id.0, id.1)), ("fields", Texts(&value))]);
+        if self.pages.keys.records_edits {
+            self.pages
+                .note_edit("add", &[("id", StreamId(id.0, id.1)), ("fields", Texts(&plain_fields(words)))]);
+        }
+        let packed = self.pages.may_pack.then(|| self.schemas.pack(words)).flatten();
+        let value = packed.unwrap_or_else(|| plain_fields(words));
         (self.last_id, self.entries_added) = (id, self.entries_added + 1);
         self.entries.splice(&mut self.pages, self.entries.len()..self.entries.len(), &[(&id.key(), &value)])
     }
@@ -147,9 +171,25 @@ impl<'k> Stream<'k> {
         Ok(self.entries.rank_after(&self.pages, &id.key())?..self.len())
     }
 
-    /// The stored fields of an entry.
+    /// The stored fields of an entry, for [`Self::fields_of`].
     pub(crate) fn get(&self, id: Id) -> Result<Option<Bytes>, Error> {
         Ok(self.entries.seek(&self.pages, &id.key())?.value)
+    }
+
+    pub(crate) fn fields_of<'e>(&'e self, stored: &'e [u8]) -> Result<EntryFields<'e>, Error> {
+        self.schemas.fields_of(stored)
+    }
+
+    /// Visits the entries of some ranks.
+    pub(crate) fn each(
+        &self,
+        ranks: Range<usize>,
+        is_reversed: bool,
+        mut visit: impl FnMut(Id, EntryFields<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.entries.each(&self.pages, ranks, is_reversed, &mut |key, stored| {
+            visit(Id::of_key(key), self.fields_of(stored)?).map(|()| true)
+        })
     }
 
     /// The id of the entry with a rank. Zero if there is none.
@@ -174,7 +214,11 @@ impl<'k> Stream<'k> {
     }
 }
 
-/// The fields and values of a stored entry, in turn.
-pub(crate) fn words_of(mut stored: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || take_sized(&mut stored))
+/// The fields and values of an entry in turn, each after its length.
+fn plain_fields(words: &[Bytes]) -> Vec<u8> {
+    let mut fields = Vec::with_capacity(words.iter().map(|word| NUMBER_BYTES_MAX + word.len()).sum());
+    for word in words {
+        put_sized(&mut fields, word);
+    }
+    fields
 }

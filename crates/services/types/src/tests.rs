@@ -1,7 +1,10 @@
 //! Each collection against a plain model, on records in memory.
 
 mod complexity;
+mod formats;
 mod memory;
 mod models;
+mod nodes;
 mod shard;
+mod sizes;
 mod trees;

@@ -10,7 +10,6 @@
 
 mod edit;
 
-use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
@@ -19,9 +18,9 @@ use slipring_service::keyspace::damaged;
 use slipring_service::varint::{put_sized, put_varint, take_sized, take_varint};
 use smallvec::SmallVec;
 
+use crate::encoding::Scratch;
 use crate::node::{
-    Child, Entries, Entry, HEIGHT_BYTES, NODE_BYTES, Node, SEPARATOR_BYTES, children, compare, height,
-    separator_at,
+    Child, Entries, Entry, NODE_BYTES, Node, NodeShape, NodeView, Place, SEPARATOR_BYTES, children, height,
 };
 use crate::pages::Pages;
 
@@ -37,6 +36,15 @@ pub(crate) struct Tree {
     stored_root: Option<Bytes>,
     own_root: Vec<u8>,
     len: usize,
+    /// See [`Tree::pack_small_root`].
+    packs_small_root: bool,
+}
+
+/// The result of [`Tree::find_suffix`].
+pub(crate) struct SuffixMatch {
+    rank: usize,
+    pub(crate) key: Scratch,
+    value: Bytes,
 }
 
 /// A place in a tree. It is valid until that tree changes.
@@ -63,10 +71,7 @@ enum Edge {
 
 /// Where a descent goes on.
 enum Next {
-    Child {
-        page: u64,
-        count: usize,
-    },
+    Page(u64),
     End,
     /// A page that is only lent does not suffice.
     NeedsPages,
@@ -74,9 +79,11 @@ enum Next {
 
 /// A page on the path of a cursor.
 struct Step {
-    page: u64,
-    /// The number of entries in the leaves below it.
-    count: usize,
+    child: Child,
+    /// The offset of its count in its parent.
+    count_at: usize,
+    has_packed_parent: bool,
+    shape: NodeShape,
     /// The bytes of the page.
     length: usize,
     /// The entry that leads to the next page, or else the selected entries.
@@ -95,7 +102,13 @@ impl Tree {
         let root = take_sized(&mut rest).ok_or_else(damaged)?;
         let stored_root = (!root.is_empty()).then(|| header.slice_ref(root));
         header.advance(header.len() - rest.len());
-        Ok(Self { stored_root, own_root: Vec::new(), len })
+        Ok(Self { stored_root, len, ..Self::default() })
+    }
+
+    /// Says whether the tree is packed even while it is a single leaf. That pays for keys that are numbers. Other trees stay plain
+    /// until they overflow, because a small node often changes its shape.
+    pub(crate) fn pack_small_root(&mut self, is_packed: bool) {
+        self.packs_small_root = is_packed;
     }
 
     /// A header with some trees, and then some numbers.
@@ -135,25 +148,28 @@ impl Tree {
 
     /// As [`Tree::seek`], in a small tree whose keys have no order. The place for a new key is the end.
     pub(crate) fn seek_unordered(&self, pages: &Pages<'_>, key: &[u8]) -> Result<Cursor, Error> {
-        if height(self.root()) == 0 {
-            let mut cursor = Cursor::default();
-            let order = |stored: &[u8]| if stored == key { Ordering::Equal } else { Ordering::Less };
-            self.search_leaf(Node::Borrowed(self.root()), &mut cursor, order);
-            return Ok(cursor);
+        if let Some((in_root, value)) = self.find_in_plain_root(key) {
+            let value = value.map(|value| self.share_of_root(value));
+            return Ok(Cursor { in_root, count: usize::from(value.is_some()), value, ..Cursor::default() });
         }
-        let mut rank = 0;
-        let mut found = None;
-        self.each(pages, 0..self.len, false, &mut |stored, value| {
-            found = (stored == key).then(|| Bytes::copy_from_slice(value));
-            rank += usize::from(found.is_none());
-            Ok(found.is_none())
-        })?;
-        let cursor = self.seek_ranks(pages, rank, usize::from(found.is_some()))?;
-        Ok(Cursor { value: found, ..cursor })
+        let Some(found) = self.find_suffix(pages, 0, key)? else {
+            return self.seek_ranks(pages, self.len, 0);
+        };
+        Ok(Cursor { value: Some(found.value), ..self.seek_ranks(pages, found.rank, 1)? })
+    }
+
+    /// Looks through a small tree for a key that has `skipped` bytes of any kind, and then `suffix`.
+    pub(crate) fn find_suffix(
+        &self,
+        pages: &Pages<'_>,
+        skipped: usize,
+        suffix: &[u8],
+    ) -> Result<Option<SuffixMatch>, Error> {
+        find_suffix(pages, self.root(), skipped, suffix)
     }
 
     /// Writes a key into a root that is a leaf without an order, and copies no old value. Returns whether the key is new, or `None`
-    /// without a change if the tree has pages.
+    /// without a change unless the tree is one plain leaf.
     #[inline]
     pub(crate) fn put_in_root(
         &mut self,
@@ -161,15 +177,7 @@ impl Tree {
         key: &[u8],
         value: &[u8],
     ) -> Result<Option<bool>, Error> {
-        if height(self.root()) > 0 {
-            return Ok(None);
-        }
-        let mut entries = Entries::of(self.root());
-        let mut start = entries.offset();
-        while entries.next().is_some_and(|(stored, _)| stored != key) {
-            start = entries.offset();
-        }
-        let in_root = start..entries.offset();
+        let Some((in_root, _)) = self.find_in_plain_root(key) else { return Ok(None) };
         let is_new = in_root.is_empty();
         self.replace(
             pages,
@@ -231,7 +239,11 @@ impl Tree {
         is_reversed: bool,
         visit: &mut Visit<'_>,
     ) -> Result<(), Error> {
-        if ranks.is_empty() { Ok(()) } else { walk(pages, self.root(), ranks, is_reversed, visit).map(drop) }
+        let ranks = ranks.start..ranks.end.min(self.len);
+        if ranks.is_empty() {
+            return Ok(());
+        }
+        walk(pages, self.root(), self.len, ranks, is_reversed, visit).map(drop)
     }
 
     /// Copies of the entries of some ranks.
@@ -301,6 +313,29 @@ impl Tree {
         self.stored_root.as_deref().unwrap_or(&self.own_root)
     }
 
+    /// The bytes of the entry with a key and its value, or else the end of the root. `None` unless the tree is one plain leaf.
+    #[inline(always)]
+    fn find_in_plain_root(&self, key: &[u8]) -> Option<(Range<usize>, Option<&[u8]>)> {
+        let mut entries = match self.root() {
+            [] => Entries::plain(&[]),
+            [0, entries @ ..] => Entries::plain(entries),
+            _ => return None,
+        };
+        loop {
+            let start = 1 + entries.offset();
+            let Some((stored, value)) = entries.next() else { return Some((start..start, None)) };
+            if stored == key {
+                return Some((start..1 + entries.offset(), Some(value)));
+            }
+        }
+    }
+
+    /// A part of the root that outlives later changes.
+    #[inline]
+    fn share_of_root(&self, part: &[u8]) -> Bytes {
+        self.stored_root.as_ref().map_or_else(|| Bytes::copy_from_slice(part), |root| root.slice_ref(part))
+    }
+
     /// Descends to a key. `rank` gets the number of entries before it, but is valid only with `RANKS`.
     #[inline(always)]
     fn search<const RANKS: bool>(
@@ -312,8 +347,7 @@ impl Tree {
         let mut cursor = Cursor::default();
         let mut next =
             self.search_node::<RANKS>(Some(pages), Node::Borrowed(self.root()), key, &mut cursor, rank)?;
-        while let Next::Child { page, count } = next {
-            cursor.path.push(Step { page, count, length: 0, selected: 0..0 });
+        while let Next::Page(page) = next {
             let look =
                 |node: &[u8]| self.search_node::<RANKS>(None, Node::Borrowed(node), key, &mut cursor, rank);
             next = pages.lend(page, look)??;
@@ -333,48 +367,32 @@ impl Tree {
         cursor: &mut Cursor,
         rank: &mut usize,
     ) -> Result<Next, Error> {
-        cursor.note_length(node.len());
-        if height(&node) == 0 {
-            // A large value is shared with its page, and not copied.
-            if pages.is_none() && node.len() > NODE_BYTES {
-                return Ok(Next::NeedsPages);
+        let view = NodeView::of(&node)?;
+        if view.shape.height() > 0 {
+            let Some(offset) = child_with(pages, &view, key)? else { return Ok(Next::NeedsPages) };
+            let mut entries = view.entries();
+            while RANKS && entries.offset() < offset {
+                *rank += entries.next_child()?.count;
             }
-            *rank += self.search_leaf(node, cursor, |stored| compare(stored, key));
-            return Ok(Next::End);
+            return cursor.descend(&view, offset);
         }
-        let Some(start) = child_with(pages, &node, key)? else { return Ok(Next::NeedsPages) };
-        let mut entries = Entries::at(&node, if RANKS { HEIGHT_BYTES } else { start });
-        while entries.offset() < start {
-            *rank += entries.next_child()?.count;
+        // A large value is shared with its page, and not copied.
+        if pages.is_none() && node.len() > NODE_BYTES {
+            return Ok(Next::NeedsPages);
         }
-        let Child { page, count, .. } = entries.next_child()?;
-        cursor.select(start..entries.offset());
-        Ok(Next::Child { page, count })
-    }
-
-    /// Stops at the first key that is not less. Returns the number of entries before it.
-    #[inline(always)]
-    fn search_leaf(&self, leaf: Node<'_>, cursor: &mut Cursor, order: impl Fn(&[u8]) -> Ordering) -> usize {
-        let mut entries = Entries::of(&leaf);
-        let mut passed = 0_usize;
-        let selected = loop {
-            let start = entries.offset();
-            let Some((stored, value)) = entries.next() else { break start..start };
-            match order(stored) {
-                Ordering::Less => passed = passed.wrapping_add(1),
-                Ordering::Greater => break start..start,
-                Ordering::Equal => {
-                    cursor.count = 1;
-                    cursor.value = Some(match &self.stored_root {
-                        Some(root) if cursor.path.is_empty() => root.slice_ref(value),
-                        _ => leaf.share(value),
-                    });
-                    break start..entries.offset();
-                }
-            }
-        };
-        cursor.select(selected);
-        passed
+        let place = view.search(key)?;
+        let mut entries = view.entries_at(place.offset);
+        if place.is_found {
+            let (_, value) = entries.next().ok_or_else(damaged)?;
+            cursor.count = 1;
+            cursor.value =
+                Some(if cursor.path.is_empty() { self.share_of_root(value) } else { node.share(value) });
+        }
+        if RANKS {
+            *rank += view.entries_before(place.offset);
+        }
+        cursor.select(&view, place.offset..entries.offset());
+        Ok(Next::End)
     }
 
     /// Selects as many of `count` entries from a rank on as one node covers.
@@ -386,10 +404,10 @@ impl Tree {
         let edge =
             if is_append { Some(Edge::Back) } else { (rank == 0 && count == 0).then_some(Edge::Front) };
         let mut cursor = Cursor { edge, ..Cursor::default() };
-        let mut next = cursor.seek_in(self.root(), &mut rank, count)?;
-        while let Next::Child { page, count: below } = next {
-            cursor.path.push(Step { page, count: below, length: 0, selected: 0..0 });
-            next = pages.lend(page, |node| cursor.seek_in(node, &mut rank, count))??;
+        let mut next = cursor.seek_in(self.root(), self.len, &mut rank, count)?;
+        while let Next::Page(page) = next {
+            let below = cursor.path.last().map_or(0, |step| step.child.count);
+            next = pages.lend(page, |node| cursor.seek_in(node, below, &mut rank, count))??;
         }
         Ok(cursor)
     }
@@ -402,164 +420,200 @@ impl Cursor {
         self.path.last().map_or(&self.in_root, |step| &step.selected).clone()
     }
 
+    /// Selects some bytes of the lowest node.
     #[inline(always)]
-    fn select(&mut self, selected: Range<usize>) {
+    fn select(&mut self, node: &NodeView<'_>, selected: Range<usize>) {
         match self.path.last_mut() {
-            Some(step) => step.selected = selected,
+            Some(step) => {
+                step.shape = node.shape;
+                step.length = node.len();
+                step.selected = selected;
+            }
             None => self.in_root = selected,
         }
     }
 
-    /// Notes the bytes of the lowest node.
+    /// Selects the entry at an offset of the lowest node, and adds its child to the path.
     #[inline(always)]
-    fn note_length(&mut self, length: usize) {
-        if let Some(step) = self.path.last_mut() {
-            step.length = length;
-        }
+    fn descend(&mut self, node: &NodeView<'_>, offset: usize) -> Result<Next, Error> {
+        let (child, count_at, end) = node.child_at(offset)?;
+        self.select(node, offset..end);
+        self.path.push(Step {
+            child,
+            count_at,
+            has_packed_parent: node.shape.is_packed(),
+            shape: NodeShape::default(),
+            length: 0,
+            selected: 0..0,
+        });
+        Ok(Next::Page(child.page))
     }
 
-    /// One step of [`Tree::seek_ranks`]. Makes the rank relative to the next node.
-    fn seek_in(&mut self, node: &[u8], rank: &mut usize, count: usize) -> Result<Next, Error> {
-        self.note_length(node.len());
-        let is_append = matches!(self.edge, Some(Edge::Back));
-        if height(node) == 0 {
-            let mut entries = Entries::at(node, if is_append { node.len() } else { HEIGHT_BYTES });
+    /// One step of [`Tree::seek_ranks`], in a node with `below` entries in its leaves. Makes the rank relative to the next node.
+    fn seek_in(&mut self, node: &[u8], below: usize, rank: &mut usize, count: usize) -> Result<Next, Error> {
+        let node = NodeView::of(node)?;
+        if node.shape.height() == 0 {
+            let is_append = matches!(self.edge, Some(Edge::Back));
+            let mut entries = if is_append { node.entries_at(node.len()) } else { node.entries() };
             entries.advance(*rank);
             let start = entries.offset();
             self.count = entries.advance(count);
-            self.select(start..entries.offset());
+            self.select(&node, start..entries.offset());
             return Ok(Next::End);
         }
-        let start = if is_append { last_child(node) } else { child_at(node, rank)? };
-        let mut entries = Entries::at(node, start);
-        let child = entries.next_child()?;
-        let mut selected = start..entries.offset();
-        if *rank > 0 || child.count >= count {
-            self.select(selected);
-            return Ok(Next::Child { page: child.page, count: child.count });
-        }
-        self.count = child.count;
-        while !entries.are_done()
+        let (start, before) = node.child_with_rank(*rank, below)?;
+        *rank -= before;
+        let mut entries = node.entries_at(start);
+        let mut end = start;
+        while *rank == 0
+            && count > 0
+            && !entries.are_done()
             && let next = entries.next_child()?
-            && self.count + next.count < count
+            && next.count < count - self.count
         {
             self.count += next.count;
-            selected.end = entries.offset();
+            end = entries.offset();
         }
-        self.select(selected);
+        if end == start {
+            return self.descend(&node, start);
+        }
+        self.select(&node, start..end);
         self.has_children = true;
         Ok(Next::End)
     }
 }
 
 /// The offset of the child that would have a key. `None` if that takes other pages, and the caller has passed none.
-fn child_with(pages: Option<&Pages<'_>>, node: &[u8], key: &[u8]) -> Result<Option<usize>, Error> {
-    let mut found = HEIGHT_BYTES;
-    let mut ambiguous = Vec::new();
-    // The first child also takes the keys before its separator.
-    let Some((_, mut start)) = separator_at(node, found) else { return Err(damaged()) };
-    while let Some((separator, next)) = separator_at(node, start) {
-        if compare(separator, key).is_gt() {
-            break;
-        }
-        if separator.len() == SEPARATOR_BYTES && key.starts_with(separator) {
-            ambiguous.push(start);
-        } else {
-            found = start;
-        }
-        start = next;
+#[inline(always)]
+fn child_with(pages: Option<&Pages<'_>>, node: &NodeView<'_>, key: &[u8]) -> Result<Option<usize>, Error> {
+    let place = node.search(key.get(..SEPARATOR_BYTES).unwrap_or(key))?;
+    if !place.is_found {
+        // The first child also takes the keys before its separator.
+        return Ok(Some(place.previous));
     }
-    // Only their whole first keys tell these children apart.
+    if key.len() < SEPARATOR_BYTES {
+        return Ok(Some(place.offset));
+    }
+    pages.map(|pages| child_with_long_key(pages, node, key, &place)).transpose()
+}
+
+/// As [`child_with`], if the key begins with the separator at `place`. Only their whole first keys tell such children apart.
+fn child_with_long_key(
+    pages: &Pages<'_>,
+    node: &NodeView<'_>,
+    key: &[u8],
+    place: &Place,
+) -> Result<usize, Error> {
+    let mut entries = node.entries_at(place.offset);
+    let (separator, _) = entries.next().ok_or_else(damaged)?;
+    let mut ambiguous = vec![place.offset];
+    while let offset = entries.offset()
+        && entries.next().is_some_and(|(next, _)| next == separator)
+    {
+        ambiguous.push(offset);
+    }
+    let mut found = place.previous;
     let mut ambiguous = ambiguous.as_slice();
     while let (lower, [middle, upper @ ..]) = ambiguous.split_at(ambiguous.len() / 2) {
-        let Some(pages) = pages else { return Ok(None) };
-        let leaf = first_leaf(pages, pages.get(Entries::at(node, *middle).next_child()?.page)?)?;
-        if Entries::of(&leaf).next().is_some_and(|(first, _)| first <= key) {
+        let leaf = first_leaf(pages, pages.get(node.entries_at(*middle).next_child()?.page)?)?;
+        let leaf = NodeView::of(&leaf)?;
+        let (first, _) = leaf.entries().next().ok_or_else(damaged)?;
+        if leaf.key_buffer().complete(first)? <= key {
             found = *middle;
             ambiguous = upper;
         } else {
             ambiguous = lower;
         }
     }
-    Ok(Some(found))
-}
-
-/// The offset of the child with a rank. Makes the rank relative to that child.
-fn child_at(node: &[u8], rank: &mut usize) -> Result<usize, Error> {
-    let mut entries = Entries::of(node);
-    loop {
-        let start = entries.offset();
-        match rank.checked_sub(entries.next_child()?.count) {
-            Some(rest) => *rank = rest,
-            None => return Ok(start),
-        }
-    }
-}
-
-/// The offset of the last child.
-fn last_child(node: &[u8]) -> usize {
-    let mut start = HEIGHT_BYTES;
-    while let Some((_, next)) = separator_at(node, start)
-        && next < node.len()
-    {
-        start = next;
-    }
-    start
+    Ok(found)
 }
 
 fn first_leaf<'p>(pages: &'p Pages<'_>, mut node: Node<'p>) -> Result<Node<'p>, Error> {
     while height(&node) > 0 {
-        node = pages.get(Entries::of(&node).next_child()?.page)?;
+        node = pages.get(NodeView::of(&node)?.entries().next_child()?.page)?;
     }
     Ok(node)
 }
 
-/// The part of some ranks that is in a child, counted from its first entry.
-fn within(ranks: &Range<usize>, first: usize, count: usize) -> Range<usize> {
-    ranks.start.saturating_sub(first).min(count)..ranks.end.saturating_sub(first).min(count)
+/// [`Tree::find_suffix`] below one node.
+fn find_suffix(
+    pages: &Pages<'_>,
+    node: &[u8],
+    skipped: usize,
+    suffix: &[u8],
+) -> Result<Option<SuffixMatch>, Error> {
+    let node = NodeView::of(node)?;
+    let mut entries = node.entries();
+    if node.shape.height() > 0 {
+        let mut before = 0;
+        while !entries.are_done() {
+            let child = entries.next_child()?;
+            if let Some(found) = find_suffix(pages, &pages.get(child.page)?, skipped, suffix)? {
+                return Ok(Some(SuffixMatch { rank: before + found.rank, ..found }));
+            }
+            before += child.count;
+        }
+        return Ok(None);
+    }
+    let Some(stored_bytes) = (skipped + suffix.len()).checked_sub(node.shape.shared_bytes()) else {
+        return Ok(None);
+    };
+    let mut keys = node.key_buffer();
+    for (rank, (stored, value)) in entries.enumerate() {
+        // No node shares the last byte of a key, so few keys need to be completed.
+        if stored.len() == stored_bytes && (stored.last() == suffix.last() || suffix.is_empty()) {
+            let key = keys.complete(stored)?;
+            if key.ends_with(suffix) {
+                return Ok(Some(SuffixMatch { rank, key: key.into(), value: Bytes::copy_from_slice(value) }));
+            }
+        }
+    }
+    Ok(None)
 }
 
-/// Returns `false` if the visitor has had enough.
+/// Visits some ranks of a node with `count` entries in its leaves. Returns `false` if the visitor has had enough.
 fn walk(
     pages: &Pages<'_>,
     node: &[u8],
+    count: usize,
     ranks: Range<usize>,
     is_reversed: bool,
     visit: &mut Visit<'_>,
 ) -> Result<bool, Error> {
-    if height(node) == 0 {
-        let mut entries = Entries::of(node);
+    let node = NodeView::of(node)?;
+    if node.shape.height() == 0 {
+        let mut entries = node.entries();
         entries.advance(ranks.start);
-        let entries = entries.take(ranks.len());
+        let mut keys = node.key_buffer();
         if is_reversed {
-            return visit_all(entries.collect::<Vec<_>>().into_iter().rev(), visit);
+            for (stored, value) in entries.take(ranks.len()).collect::<Vec<_>>().into_iter().rev() {
+                if !visit(keys.complete(stored)?, value)? {
+                    return Ok(false);
+                }
+            }
+            return Ok(true);
         }
-        return visit_all(entries, visit);
+        for _ in ranks {
+            let Some((stored, value)) = entries.next() else { return Err(damaged()) };
+            if !visit(keys.complete(stored)?, value)? {
+                return Ok(false);
+            }
+        }
+        return Ok(true);
     }
-    let mut entries = Entries::of(node);
-    let mut parts = Vec::new();
-    let mut first = 0;
+    let (offset, mut first) = node.child_with_rank(ranks.start, count)?;
+    let mut entries = node.entries_at(offset);
+    let mut parts = SmallVec::<_, 2>::new();
     while first < ranks.end && !entries.are_done() {
         let child = entries.next_child()?;
-        if ranks.start < first + child.count {
-            parts.push((child.page, within(&ranks, first, child.count)));
-        }
-        first += child.count;
+        parts.push((child, ranks.start.saturating_sub(first)..child.count.min(ranks.end - first)));
+        first = first.saturating_add(child.count);
     }
     if is_reversed {
         parts.reverse();
     }
-    for (page, part) in parts {
-        if !walk(pages, &pages.get(page)?, part, is_reversed, visit)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn visit_all<'n>(entries: impl Iterator<Item = Entry<'n>>, visit: &mut Visit<'_>) -> Result<bool, Error> {
-    for (key, value) in entries {
-        if !visit(key, value)? {
+    for (child, part) in parts {
+        if !walk(pages, &pages.get(child.page)?, child.count, part, is_reversed, visit)? {
             return Ok(false);
         }
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use slipring_model::Error;
 
 use crate::encoding::fields;
-use crate::node::{children, count, height};
+use crate::node::{NodeView, children, height};
 use crate::tree::Tree;
 
 /// Whether `page` returns every page of the collection with this header, each with the height and the count that its parent expects.
@@ -21,6 +21,7 @@ pub fn has_all_pages(
     let mut parents: Vec<Bytes> = trees.iter().map(|tree| Bytes::copy_from_slice(tree.root())).collect();
     while let Some(parent) = parents.pop() {
         for child in children(&parent)? {
+            let count = |node: &[u8]| NodeView::of(node)?.count();
             let fits = |node: &Bytes| height(node) < height(&parent) && count(node) == Ok(child.count);
             let Some(node) = page(child.page)?.filter(fits) else { return Ok(false) };
             parents.extend((height(&node) > 0).then_some(node));

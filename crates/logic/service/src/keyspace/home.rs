@@ -21,10 +21,8 @@ use super::{ShardRecord, page_name, page_position};
 use crate::varint::{put_sized, put_varint, take_sized, take_varint};
 use crate::{Kind, SavedRecord};
 
-/// Begins the header of a collection with a home. The rest has the form of a header without one, which begins with 1.
+/// Begins the header of a collection with a home. The rest has the form of a header without one, which begins with 1 or 3.
 const FORMAT: u8 = 2;
-/// Begins the header of a collection that has never had a page: its format, and the number of its next page.
-const WITHOUT_PAGES: [u8; 2] = [1, 1];
 /// The bytes of an object's name before its id: the prefix, and a hash tag of two bytes.
 pub(crate) const ID_START: usize = OBJECT.len() + 4;
 
@@ -98,7 +96,8 @@ impl Home {
     /// Whether a collection without a home may have pages under its key.
     #[must_use]
     pub fn is_missing(kind: Kind, value: &[u8]) -> bool {
-        !kind.is_string() && value.first() != Some(&FORMAT) && !value.starts_with(&WITHOUT_PAGES)
+        // The number of the next page follows the format. It is 1 in a collection that has never had a page.
+        !kind.is_string() && !matches!(value, [FORMAT, ..] | [1 | 3, 1, ..])
     }
 
     /// Whether a page is a cell of the object.

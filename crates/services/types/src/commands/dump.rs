@@ -13,7 +13,7 @@ use crate::hash::{Hash, set_expiry};
 use crate::list::List;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
-use crate::stream::{Id, Stream, words_of};
+use crate::stream::{Id, Stream};
 
 /// The first limit for the value of a payload.
 const DECODED_BYTES_MIN: usize = 32 * 1024;
@@ -75,12 +75,11 @@ fn value_of(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<Value> {
 
 fn stream_of(call: &Call<'_>, stream: &Stream<'_>) -> Result<rdb::Stream, Error> {
     let (pair, mut entries, mut groups) = (|Id(ms, sequence)| (ms, sequence), Vec::new(), Vec::new());
-    stream.entries.each(&stream.pages, 0..stream.len(), false, &mut |key, stored| {
-        entries.push((
-            pair(Id::of_key(key)),
-            words_of(stored).map(|word| call.collect(word)).collect::<Result<_, _>>()?,
-        ));
-        Ok(true)
+    stream.each(0..stream.len(), false, |id, fields| {
+        let mut words = Vec::new();
+        fields.each_word(|word| call.collect(word).map(|word| words.push(word)))?;
+        entries.push((pair(id), words));
+        Ok(())
     })?;
     for group in stream.groups()? {
         let mut consumers = Vec::new();

@@ -10,7 +10,7 @@ use super::dump;
 use crate::call::Call;
 use crate::fault::Done;
 use crate::hash::Hash;
-use crate::node::{Child, Entries, Node, height};
+use crate::node::{Node, children, height};
 use crate::pages::Pages;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
@@ -67,9 +67,17 @@ fn bytes(call: &Call<'_>, key: &Bytes, kind: Kind, sample_bytes: usize) -> Done<
 }
 
 fn is_long_list(call: &Call<'_>, key: &Bytes) -> Done<bool> {
-    let (_, [elements, _]) = trees(call, key, Kind::List)?;
-    Ok(elements.len() > LIST_PIECE_BYTES
-        || bytes(call, key, Kind::List, 2 * LIST_PIECE_BYTES)? > LIST_PIECE_BYTES)
+    let (pages, [elements, _]) = trees(call, key, Kind::List)?;
+    if elements.len() > LIST_PIECE_BYTES {
+        return Ok(true);
+    }
+    // Redis adds about two bytes to each element.
+    let mut bytes = 0;
+    elements.each(&pages, 0..elements.len(), false, &mut |_, element| {
+        bytes += 2 + element.len();
+        Ok(bytes < LIST_PIECE_BYTES)
+    })?;
+    Ok(bytes >= LIST_PIECE_BYTES)
 }
 
 /// The bytes of the leaves of a tree. It is exact for a small tree.
@@ -85,8 +93,7 @@ fn estimate_bytes(tree: &Tree, pages: &Pages<'_>, sample_bytes: usize) -> Result
     let mut unread = Vec::new();
     let mut node = Node::Borrowed(tree.root());
     loop {
-        for child in Entries::of(&node).map(Child::of) {
-            let child = child?;
+        for child in children(&node)? {
             if height(&node) > 1 {
                 unread.push(child.page);
                 continue;

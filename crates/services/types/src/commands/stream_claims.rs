@@ -6,7 +6,7 @@ use super::streams::{write_fields, write_id};
 use crate::call::Call;
 use crate::reply::Reply;
 use crate::stream::groups::{Consumer, Group};
-use crate::stream::{Id, Stream};
+use crate::stream::{EntryFields, Id, Stream};
 
 /// A pending entry. The order is that of the reply: the longest idle first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +65,7 @@ pub(super) fn claim(
         call.keys.step()?;
         let stored = stream.get(entry.id)?.unwrap_or_default();
         let idle_ms = now_ms.saturating_sub(entry.delivered_ms);
-        write_with_history(&mut call.out, entry.id, &stored, idle_ms, entry.deliveries)?;
+        write_with_history(&mut call.out, entry.id, stream.fields_of(&stored)?, idle_ms, entry.deliveries)?;
         stream.deliver(group, consumer, entry.id, (now_ms, entry.deliveries.saturating_add(1)))?;
     }
     Ok(())
@@ -75,13 +75,13 @@ pub(super) fn claim(
 pub(super) fn write_with_history(
     out: &mut Reply<'_>,
     id: Id,
-    stored: &[u8],
+    fields: EntryFields<'_>,
     idle_ms: u64,
     deliveries: u64,
 ) -> Result<(), Error> {
     out.array(4);
     write_id(out, id)?;
-    write_fields(out, stored)?;
+    write_fields(out, fields)?;
     out.integer(idle_ms as i64);
     out.integer(deliveries as i64);
     Ok(())

@@ -115,10 +115,10 @@ fn describe(call: &mut Call<'_>) -> Done {
     number(out, "groups", stream.groups()?.len() as i64)?;
     for (name, rank) in [("first-entry", 0), ("last-entry", stream.len().saturating_sub(1))] {
         out.bulk(name.as_bytes())?;
-        match stream.entries.at(&stream.pages, rank)? {
-            Some((key, stored)) => write_entry(out, Id::of_key(&key), Some(&stored))?,
-            None => out.null(),
+        if stream.len() == 0 {
+            out.null();
         }
+        stream.each(rank..rank + 1, false, |id, fields| write_entry(out, id, Some(fields)))?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::command::{Command, command};
 use crate::fault::{Done, SYNTAX, ensure, shown};
 use crate::reply::Reply;
 use crate::stream::groups::Group;
-use crate::stream::{Id, Stream};
+use crate::stream::{EntryFields, Id, Stream};
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
@@ -55,8 +55,13 @@ fn open_group<'c>(call: &Call<'c>) -> Done<(Stream<'c>, Group)> {
     Ok((stream, group))
 }
 
-fn write_claimed(out: &mut Reply<'_>, id: Id, stored: &[u8], is_only_id: bool) -> Result<(), Error> {
-    if is_only_id { write_id(out, id) } else { write_entry(out, id, Some(stored)) }
+fn write_claimed(
+    out: &mut Reply<'_>,
+    id: Id,
+    fields: EntryFields<'_>,
+    is_only_id: bool,
+) -> Result<(), Error> {
+    if is_only_id { write_id(out, id) } else { write_entry(out, id, Some(fields)) }
 }
 
 fn acknowledge(call: &mut Call<'_>) -> Done {
@@ -189,7 +194,7 @@ fn claim(call: &mut Call<'_>) -> Done {
         };
         let deliveries = options.deliveries.unwrap_or(before.saturating_add((!options.is_only_id).into()));
         stream.deliver(&group, &consumer, id, (options.delivered_ms.unwrap_or(now), deliveries))?;
-        write_claimed(&mut call.out, id, &stored, options.is_only_id)?;
+        write_claimed(&mut call.out, id, stream.fields_of(&stored)?, options.is_only_id)?;
         (count, consumer.active_ms) = (count + 1, Some(now));
     }
     call.out.insert(mark, |out| out.array(count));
@@ -224,7 +229,7 @@ fn claim_idle(call: &mut Call<'_>) -> Done {
                     pending.id,
                     (now, pending.deliveries.saturating_add((!is_only_id).into())),
                 )?;
-                write_claimed(&mut call.out, pending.id, &stored, is_only_id)?;
+                write_claimed(&mut call.out, pending.id, stream.fields_of(&stored)?, is_only_id)?;
                 (count, consumer.active_ms) = (count + 1, Some(now));
             }
             Some(_) => {}

@@ -237,9 +237,8 @@ fn deliver(
     if options.claims_after_ms.is_some() {
         call.out.array(idle.len() + ranks.len());
         stream_claims::claim(call, stream, &group, consumer, idle)?;
-        stream.entries.each(&stream.pages, ranks.clone(), false, &mut |key, stored| {
-            write_with_history(&mut call.out, Id::of_key(key), stored, 0, 0).map(|()| true)
-        })?;
+        stream
+            .each(ranks.clone(), false, |id, fields| write_with_history(&mut call.out, id, fields, 0, 0))?;
     } else {
         write_entries(&mut call.out, stream, ranks.clone(), options.count, false)?;
     }
@@ -271,7 +270,8 @@ fn repeat(
         && let Some(pending) = stream.next_pending(group, Some(consumer), id)?
     {
         let stored = stream.get(pending.id)?;
-        write_entry(&mut call.out, pending.id, stored.as_deref())?;
+        let fields = stored.as_deref().map(|stored| stream.fields_of(stored)).transpose()?;
+        write_entry(&mut call.out, pending.id, fields)?;
         if stored.is_some() {
             stream.deliver(
                 group,

@@ -12,7 +12,7 @@ use crate::command::{Command, command};
 use crate::fault::{Done, NO_KEY, SYNTAX, ensure};
 use crate::reply::Reply;
 use crate::stream::producers::Origin;
-use crate::stream::{Id, Stream, words_of};
+use crate::stream::{EntryFields, Id, Stream};
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
@@ -162,20 +162,20 @@ pub(super) fn write_id(out: &mut Reply<'_>, id: Id) -> Result<(), Error> {
 }
 
 /// Writes an entry. One that was deleted has no fields.
-pub(super) fn write_entry(out: &mut Reply<'_>, id: Id, stored: Option<&[u8]>) -> Result<(), Error> {
+pub(super) fn write_entry(out: &mut Reply<'_>, id: Id, fields: Option<EntryFields<'_>>) -> Result<(), Error> {
     out.array(2);
     write_id(out, id)?;
-    let Some(stored) = stored else {
+    let Some(fields) = fields else {
         out.null_array();
         return Ok(());
     };
-    write_fields(out, stored)
+    write_fields(out, fields)
 }
 
 /// Writes the fields and values of an entry, as one array.
-pub(super) fn write_fields(out: &mut Reply<'_>, stored: &[u8]) -> Result<(), Error> {
-    out.array(words_of(stored).count());
-    words_of(stored).try_for_each(|word| out.bulk(word))
+pub(super) fn write_fields(out: &mut Reply<'_>, fields: EntryFields<'_>) -> Result<(), Error> {
+    out.array(fields.word_count());
+    fields.each_word(|word| out.bulk(word))
 }
 
 /// Writes up to `count` of the entries with some ranks, as an array.
@@ -189,9 +189,7 @@ pub(super) fn write_entries(
     let count = count.min(ranks.len());
     let ranks = if is_reversed { ranks.end - count..ranks.end } else { ranks.start..ranks.start + count };
     out.array(count);
-    stream.entries.each(&stream.pages, ranks, is_reversed, &mut |key, stored| {
-        write_entry(out, Id::of_key(key), Some(stored)).map(|()| true)
-    })
+    stream.each(ranks, is_reversed, |id, fields| write_entry(out, id, Some(fields)))
 }
 
 /// The time and the sequence number of a new id, as far as the client gives them.

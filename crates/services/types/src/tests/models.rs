@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use fastrand::Rng;
+use slipring_service::integer;
 
 use super::shard::Shard;
 
 const STEPS: usize = 3000;
 
 fn for_seeds(test: impl Fn(&mut Rng, &mut Shard)) {
-    (0..4).for_each(|seed| test(&mut Rng::with_seed(seed), &mut Shard::default()));
+    for (seed, held) in (0..).zip([0, 0, 0, STEPS / 2, STEPS - 20, usize::MAX]) {
+        test(&mut Rng::with_seed(seed), &mut Shard::held_for(held));
+    }
 }
 
 /// Most members are short. With the others a collection is never small.
@@ -252,5 +255,76 @@ fn stream_delivers_each_entry_once_until_it_is_acked() {
         let listed = shard.ask(&["xpending", "k", "g", "-", "+", "9999", "c1"]);
         let expected = pending.iter().filter(|(_, owner)| *owner == "c1").map(|(id, _)| format!("{id}-0"));
         assert!(listed.into_iter().step_by(4).eq(expected));
+    });
+}
+
+#[test]
+fn set_of_integers_equals_a_set_through_all_its_forms() {
+    for seed in 0..40 {
+        let mut rng = Rng::with_seed(seed);
+        let mut shard = Shard::held_for([0, rng.usize(..600)][seed as usize % 2]);
+        let mut model = BTreeSet::new();
+        let shift = [0, 40, 53, 56][rng.usize(..4)];
+        for _ in 0..rng.usize(..1200) {
+            let member = match rng.u16(..1500) {
+                0 => ["-0", "01", "+1", "1.0", "9223372036854775808", "text"][rng.usize(..6)].to_owned(),
+                1 => [i64::MIN, i64::MAX][rng.usize(..2)].to_string(),
+                _ => (rng.i64(..) >> shift).to_string(),
+            };
+            let (command, has_effect) = match rng.u8(..8) {
+                0..6 => ("sadd", model.insert(member.clone())),
+                6 => ("srem", model.remove(&member)),
+                _ => ("sismember", model.contains(&member)),
+            };
+            assert_eq!(shard.ask(&[command, "k", &member]), number(u8::from(has_effect)), "seed {seed}");
+        }
+        shard.run("sunionstore copy k");
+        let listed = shard.run("smembers k");
+        let integers: Option<Vec<_>> = listed.iter().map(|member| integer(member.as_bytes())).collect();
+        assert!(listed.len() > 512 || integers.is_none_or(|integers| integers.is_sorted()), "seed {seed}");
+        for mut listed in [listed, scanned(&mut shard, "sscan"), shard.run("smembers copy")] {
+            listed.sort();
+            assert!(listed.iter().eq(&model), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn set_of_integers_keeps_their_order_when_it_gets_text() {
+    let mut shard = Shard::default();
+    shard.run("sadd k 3 -1 2 text 0");
+    assert_eq!(shard.run("smembers k"), ["-1", "2", "3", "text", "0"]);
+}
+
+#[test]
+fn stream_returns_its_entries_whatever_their_schemas() {
+    for_seeds(|rng, shard| {
+        let values = ["0", "7", "007", "-5", "1.5", "999999999999999999", "18446744073709551615", "text"];
+        let mut model = VecDeque::<Vec<String>>::new();
+        let mut ms = 1;
+        for sequence in 0..STEPS {
+            ms += rng.u64(..) >> rng.u8(20..64) >> 8;
+            let mut entry = vec![format!("{ms}-{}", sequence + 1)];
+            for _ in 0..rng.u8(1..4) {
+                entry.push(if rng.u8(..50) == 0 { member(rng) } else { format!("field{}", rng.u8(..2)) });
+                entry.push(if rng.u8(..9) == 0 { member(rng) } else { values[rng.usize(..8)].to_owned() });
+            }
+            assert_eq!(shard.run(&format!("xadd k {}", entry.join(" "))), entry[..1]);
+            model.push_back(entry);
+            match rng.u16(..400) {
+                0 => {
+                    let kept = [0, rng.usize(..=model.len())][rng.usize(..2)];
+                    shard.run(&format!("xtrim k maxlen {kept}"));
+                    model.drain(..model.len() - kept);
+                }
+                1..40 => {
+                    let entry = model.remove(rng.usize(..model.len())).expect("it exists");
+                    assert_eq!(shard.ask(&["xrange", "k", &entry[0], &entry[0]]), entry);
+                    assert_eq!(shard.ask(&["xdel", "k", &entry[0]]), ["1"]);
+                }
+                _ => {}
+            }
+        }
+        assert!(shard.run("xrevrange k + -").iter().eq(model.iter().rev().flatten()));
     });
 }

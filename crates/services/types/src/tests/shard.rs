@@ -21,6 +21,8 @@ pub(super) struct Shard {
     pub(super) is_leader: bool,
     /// The most memory that a transaction may reserve.
     pub(super) room: Option<usize>,
+    /// The number of transactions that run before the upgrade from 0.1.4 finishes.
+    pub(super) held_transactions: usize,
     revision: u64,
 }
 
@@ -36,6 +38,10 @@ impl Source for Shard {
 
     fn frees_detached(&self) -> bool {
         self.is_leader
+    }
+
+    fn packs_collections(&self) -> bool {
+        self.held_transactions == 0
     }
 
     fn has_objects(&self) -> bool {
@@ -63,6 +69,22 @@ impl Source for Shard {
 }
 
 impl Shard {
+    /// A shard whose upgrade finishes after some transactions, so that its trees mix plain and packed nodes.
+    pub(super) fn held_for(held_transactions: usize) -> Self {
+        Self { held_transactions, ..Self::default() }
+    }
+
+    /// The values of all records by their names.
+    pub(super) fn values(&self) -> BTreeMap<Bytes, Bytes> {
+        let value = |record| Cell::decode(record).expect("a cell").value(0).expect("a value").bytes.to_vec();
+        self.records.iter().map(|(name, record)| (name.clone(), value(record).into())).collect()
+    }
+
+    /// Runs a command whose words are separated by spaces.
+    pub(super) fn run(&mut self, command: &str) -> Vec<String> {
+        self.ask(&command.split_whitespace().collect::<Vec<_>>())
+    }
+
     /// Runs one transaction, and stores its changes. Dead pages go at once.
     pub(super) fn transact<R>(&mut self, work: impl FnOnce(&Keyspace<'_>) -> R) -> R {
         let context = Context {
@@ -73,6 +95,7 @@ impl Shard {
         };
         let keys = Keyspace::new(self, context, false);
         let (result, outcome) = (work(&keys), keys.finish());
+        self.held_transactions = self.held_transactions.saturating_sub(1);
         for key in outcome.changes {
             let stored = self.records.get(&key.name).cloned();
             let stored =
@@ -136,7 +159,7 @@ impl Shard {
         self.reads.borrow().len() + written
     }
 
-    fn store(&mut self, name: &Bytes, value: Option<(Bytes, Option<u64>)>, kind: Kind) {
+    pub(super) fn store(&mut self, name: &Bytes, value: Option<(Bytes, Option<u64>)>, kind: Kind) {
         let Some((value, expires_at)) = value else { return drop(self.records.remove(name)) };
         self.revision += 1;
         let (dot, change, mut record) = (

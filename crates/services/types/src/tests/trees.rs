@@ -3,18 +3,38 @@
 use bytes::Bytes;
 use fastrand::Rng;
 use slipring_service::Kind;
+use slipring_service::keyspace::splice::between_nodes;
 
 use super::shard::Shard;
+use crate::node::{NODE_BYTES, NodeView};
 use crate::pages::Pages;
 use crate::tree::Tree;
 
-/// Many keys share more bytes than an inner node has of them.
-fn key(rng: &mut Rng) -> Bytes {
-    format!("{}{:04}", "k".repeat(*rng.choice(&[0, 37, 40, 90]).expect("one")), rng.u32(..3000)).into()
+/// Many keys share more bytes than an inner node has of them. With some seeds, they are regular enough for each feature of a shape.
+fn key(rng: &mut Rng, seed: u64) -> Bytes {
+    let number = rng.u32(..3000);
+    match seed % 4 {
+        0 => format!("{:02}-infix-{}", number % 50, number / 50).into(),
+        1 => (u64::from(number) << 20 | u64::from(number.is_multiple_of(500)) << 10)
+            .to_be_bytes()
+            .to_vec()
+            .into(),
+        _ => format!("{}{number:04}", "k".repeat(*rng.choice(&[0, 37, 40, 90]).expect("one"))).into(),
+    }
 }
 
-fn change(rng: &mut Rng, tree: &mut Tree, pages: &mut Pages<'_>, model: &mut Vec<(Bytes, Bytes)>) {
-    let (key, length) = (key(rng), if rng.u8(..50) == 0 { rng.usize(..5000) } else { rng.usize(..60) });
+/// Half of the shards finish their upgrade late or never.
+fn shard_for(seed: u64, transactions: usize) -> Shard {
+    Shard::held_for([0, transactions / 2, 0, transactions - 2, 0, usize::MAX][seed as usize / 4 % 6])
+}
+
+fn change(rng: &mut Rng, seed: u64, tree: &mut Tree, pages: &mut Pages<'_>, model: &mut Vec<(Bytes, Bytes)>) {
+    let key = key(rng, seed);
+    let length = match seed % 4 {
+        0 | 1 if rng.u16(..300) > 0 => 20 + rng.usize(..=seed as usize % 2 * 3),
+        _ if rng.u8(..50) == 0 => rng.usize(..5000),
+        _ => rng.usize(..60),
+    };
     let found = model.binary_search_by(|(known, _)| known.cmp(&key));
     let before = found.ok().and_then(|rank| model.get(rank)).map(|(_, value)| value.clone());
     assert_eq!(tree.find(pages, &key), Ok((found.unwrap_or_else(|rank| rank), before.clone())));
@@ -39,13 +59,14 @@ fn change(rng: &mut Rng, tree: &mut Tree, pages: &mut Pages<'_>, model: &mut Vec
 
 #[test]
 fn tree_equals_a_sorted_vector_and_leaks_no_page() {
-    for seed in 0..12 {
-        let (mut rng, mut shard, mut model) = (Rng::with_seed(seed), Shard::default(), Vec::new());
+    for seed in 0..24 {
+        let (mut rng, mut shard, mut model) = (Rng::with_seed(seed), shard_for(seed, 100), Vec::new());
         for _ in 0..100 {
             let pages = shard.transact(|keys| {
                 let (mut pages, mut header) = Pages::open(keys, &"tree".into(), Kind::List).expect("opens");
                 let (mut tree, mut count) = (Tree::take(&mut header).expect("whole"), 0);
-                (0..rng.u8(..80)).for_each(|_| change(&mut rng, &mut tree, &mut pages, &mut model));
+                tree.pack_small_root(seed % 3 == 0);
+                (0..rng.u8(..80)).for_each(|_| change(&mut rng, seed, &mut tree, &mut pages, &mut model));
                 let first = rng.usize(..=model.len());
                 let ranks = first..rng.usize(first..=model.len());
                 assert_eq!(
@@ -53,7 +74,10 @@ fn tree_equals_a_sorted_vector_and_leaks_no_page() {
                     model.get(ranks),
                     "seed {seed}"
                 );
-                tree.each_page(&pages, &mut |_, _| {
+                tree.each_page(&pages, &mut |_, page| {
+                    let node = NodeView::of(&page)?;
+                    assert!(pages.may_pack || !node.shape.is_packed(), "seed {seed}");
+                    assert!(page.len() <= NODE_BYTES || node.count()? == 1, "seed {seed}");
                     count += 1;
                     Ok(())
                 })
@@ -91,9 +115,9 @@ fn one_member_of_a_large_key_costs_a_few_small_records() {
 
 #[test]
 fn splice_equals_that_of_a_vector_and_changes_nothing_before_the_save() {
-    for seed in 0..6 {
+    for seed in 0..8 {
         let mut rng = Rng::with_seed(seed);
-        let mut shard = Shard::default();
+        let mut shard = shard_for(seed, 40);
         let mut saved: Vec<(Bytes, Bytes)> = Vec::new();
         for _ in 0..40 {
             let page_count = shard.transact(|keys| {
@@ -105,7 +129,7 @@ fn splice_equals_that_of_a_vector_and_changes_nothing_before_the_save() {
                     let mut model = tree.entries(&pages, 0..tree.len()).expect("whole");
                     assert!(model == saved, "seed {seed}");
                     for _ in 0..3 {
-                        splice(&mut rng, &mut tree, &mut pages, &mut model);
+                        splice(&mut rng, seed, &mut tree, &mut pages, &mut model);
                     }
                     page_count = 0;
                     let mut count = |_, _| {
@@ -125,14 +149,34 @@ fn splice_equals_that_of_a_vector_and_changes_nothing_before_the_save() {
     }
 }
 
-fn splice(rng: &mut Rng, tree: &mut Tree, pages: &mut Pages<'_>, model: &mut Vec<(Bytes, Bytes)>) {
+fn splice(rng: &mut Rng, seed: u64, tree: &mut Tree, pages: &mut Pages<'_>, model: &mut Vec<(Bytes, Bytes)>) {
     let first = [0, model.len(), rng.usize(..=model.len())][rng.usize(..3)];
     let most = model.len() - first;
     let removed = [0, 0, 1.min(most), rng.usize(..=most), most][rng.usize(..5)];
     let added = [0, 1, 5, 600][rng.usize(..4)];
-    let mut entry = || (key(rng), Bytes::from(vec![rng.u8(..); [0, 130, 1100][rng.usize(..3)]]));
+    let mut entry = || (key(rng, seed), Bytes::from(vec![rng.u8(..); [0, 130, 1100][rng.usize(..3)]]));
     let new: Vec<_> = (0..added).map(|_| entry()).collect();
     let entries: Vec<_> = new.iter().map(|(key, value)| (&key[..], &value[..])).collect();
     tree.splice(pages, first..first + removed, &entries).expect("whole");
     model.splice(first..first + removed, new);
+}
+
+#[test]
+fn member_with_a_further_digit_changes_few_bytes() {
+    let mut shard = Shard::default();
+    let addition = |number: usize| format!("zadd k {} player:{number}", number * 7919 % 10_000);
+    for number in 0..10_000 {
+        shard.run(&addition(number));
+    }
+    let mut logged = Vec::new();
+    for number in 10_000..10_100 {
+        let before = shard.values();
+        shard.run(&addition(number));
+        for (name, value) in shard.values() {
+            if before.get(&name) != Some(&value) {
+                between_nodes(1, before.get(&name).map_or(&[], |old| old), &value, &mut logged);
+            }
+        }
+    }
+    assert!(logged.len() < 100 * 150, "{} bytes", logged.len());
 }

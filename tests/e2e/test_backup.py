@@ -121,7 +121,7 @@ def test_restore_brings_all_buckets_to_another_size(tmp_path):
         assert client(new, username="reader", password="secret").get("text:1") == b"value 1"
 
 
-@pytest.mark.parametrize("number", [1, 2])
+@pytest.mark.parametrize("number", [1, 2, 3])
 def test_backups_of_all_formats_are_restored(node, tmp_path, number):
     """Each archive has an encrypted chain of two buckets with all types: a full backup, and an increment that continues the log."""
     with tarfile.open(ROOT / "tests" / "formats" / "backups" / f"{number}.tar.xz") as archive:
@@ -135,6 +135,29 @@ def test_backups_of_all_formats_are_restored(node, tmp_path, number):
         for step in range(2) if number >= 2 else ():
             edit_pages(expected, step)
         assert contents(client(node, name)) == contents(expected)
+
+
+def test_held_upgrade_keeps_the_forms_of_the_last_release(tmp_path):
+    held, finished = tmp_path / "held", tmp_path / "finished"
+    with running(1, "--hold-upgrade") as cluster:
+        [node] = cluster.nodes
+        (db,) = create([node], "strong", "--preset", "strong")
+        db.sadd("numbers", *range(400))
+        plain_bytes = db.memory_usage("numbers")
+        assert backup("create", held, node=node)["format"] == 2
+
+        slipring("upgrade", "finish", node=node)
+        wait_until("it has finished", lambda: (node.data / "format").read_text() == "4\n")
+        assert db.memory_usage("numbers") == plain_bytes
+        db.sadd("numbers", 400)
+        assert db.memory_usage("numbers") < plain_bytes / 3
+        assert backup("create", finished, node=node)["format"] == 3
+
+    with running(1, "--hold-upgrade") as cluster:
+        [node] = cluster.nodes
+        assert "has not finished its upgrade" in refusal("restore", finished, node=node)
+        backup("restore", held, node=node)
+        assert client(node, "strong").scard("numbers") == 400
 
 
 def test_increment_writes_only_the_differences(node, tmp_path):

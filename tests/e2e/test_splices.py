@@ -402,7 +402,7 @@ def test_backup_of_a_busy_bucket_restores_each_moment(tmp_path: Path) -> None:
         rng = random.Random(1)
         send(db, mixed_commands(rng, 1000))
         with busy(db):
-            assert backup("create", tmp_path, node=node)["format"] == 2
+            assert backup("create", tmp_path, node=node)["format"] == 3
         moments = {}
         for _ in range(3):
             moments[quiet_moment()] = contents(db)

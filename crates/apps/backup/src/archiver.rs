@@ -223,6 +223,7 @@ impl<'a> Archiver<'a> {
         progress: &mut dyn Progress,
     ) -> Result<Duration, Error> {
         let began = Instant::now();
+        self.segment.summary.note_protocol(layout.level());
         let has_same_buckets =
             layout.visible_buckets().map(|(bucket, _)| &bucket.0).eq(self.segment.content.existing.keys());
         let names = layout.visible_buckets().map(|(_, entry)| &entry.name);

@@ -360,7 +360,9 @@ impl Taking<'_> {
         if !self.bucket(at).policy.is_strong() {
             return Ok(None);
         }
-        Ok(self.session.catalogue()?.buckets.remove(&at.bucket).map(|entry| entry.policy))
+        let mut now = self.session.catalogue()?;
+        self.manifest.summary.note_protocol(now.level);
+        Ok(now.buckets.remove(&at.bucket).map(|entry| entry.policy))
     }
 
     fn save_bucket(&mut self, first: At) -> Result<(), Error> {

@@ -20,7 +20,9 @@ use crate::key::{Key, random, sha256};
 use crate::layers::Layer;
 
 /// The version of the format. Every later release reads all earlier ones.
-pub(crate) const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 3;
+/// The protocol version from which a cluster stores packed collections, which are all that format 3 adds.
+const FORMAT_PROTOCOL: u8 = 15;
 /// Ends the id of a backup that lacks buckets or blobs. Earlier releases ignore such a name, and would overlook the gaps.
 pub(crate) const PARTIAL: &str = "-partial";
 /// The clocks of two backups differ by fewer milliseconds, unless one is wrong.
@@ -251,7 +253,7 @@ impl Summary {
     /// The summary at the start of a chain.
     pub(crate) fn new(id: String, catalogue: &Catalogue, key: Option<&Key>) -> Self {
         Self {
-            format: FORMAT,
+            format: format_at(catalogue.level),
             chain: id.clone(),
             id,
             cluster: catalogue.cluster.clone(),
@@ -261,6 +263,11 @@ impl Summary {
             follows_conversions: true,
             ..Self::default()
         }
+    }
+
+    /// Notes the protocol version of the cluster. Call it after reading records, because an upgrade may have finished meanwhile.
+    pub(crate) fn note_protocol(&mut self, level: u8) {
+        self.format = self.format.max(format_at(level));
     }
 
     /// Also returns the first two lines.
@@ -375,6 +382,11 @@ pub(crate) fn is_backup_id(text: &str) -> bool {
 
 pub(crate) fn is_id(text: &str) -> bool {
     (16..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+}
+
+/// The newest format whose records a cluster with this protocol version may store.
+pub(crate) fn format_at(level: u8) -> u32 {
+    if level >= FORMAT_PROTOCOL { FORMAT } else { FORMAT - 1 }
 }
 
 /// Reads a line of a manifest whose checksum is right. An unknown field may be data or a setting that a restore would lose.

@@ -26,7 +26,7 @@ use crate::archive::Archive;
 use crate::blobs;
 use crate::cluster::{Cluster, Progress, Session};
 use crate::error::{Error, time};
-use crate::manifest::{Fate, Manifest, SavedBucket};
+use crate::manifest::{Fate, Manifest, SavedBucket, format_at};
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
 use choose::{Chosen, choose};
@@ -174,6 +174,14 @@ fn sources_of<'s>(
         sources.push(Source { files: archive.files(chain), part, logs });
     }
     sources
+}
+
+/// The newest format among the logs that lead a saved bucket to a Unix millisecond. 0 for a bucket without shards, whose records are
+/// the same in formats 2 and 3.
+fn format_of(timeline: &Timeline, manifest: &Manifest, saved: &SavedBucket, at_ms: u64) -> u32 {
+    let runs = (0..saved.saved_parts().len()).flat_map(|shard| timeline.runs(manifest, saved, shard, at_ms));
+    let origin = saved.origin.as_ref().map_or(0, |origin| origin.format);
+    runs.map(|run| run.format.max(origin)).max().unwrap_or(0)
 }
 
 /// Restores buckets that are new or empty.
@@ -407,6 +415,13 @@ fn plan<'p>(
             starts: catalogue.starts,
             is_served: saved.policy.service == blobs::SERVICE,
         };
+        if format_of(timeline, manifest, saved, at_ms.unwrap_or(0)) > format_at(catalogue.level) {
+            return Err(Error::Refused(format!(
+                "the backup of the bucket {} has records that 0.1.4 cannot read, and the cluster has not finished its upgrade; \
+                 nothing was restored: see `slipring upgrade status`",
+                saved.name
+            )));
+        }
         let planned = Planned::new(archive, timeline, manifest, saved, restoring, catalogue);
         plan.push((saved, Planned { name, ..planned }));
     }

@@ -28,6 +28,8 @@ pub(crate) struct Run<'r> {
     /// The folder of its files.
     pub(crate) chain: &'r str,
     pub(crate) log: &'r Log,
+    /// The format of its manifest.
+    pub(crate) format: u32,
 }
 
 impl Timeline {
@@ -180,7 +182,7 @@ impl Timeline {
         let Some(mut last) = bucket.parts.get(shard).and_then(|part| part.log.as_ref()) else {
             return Vec::new();
         };
-        let mut runs = vec![Run { chain: &backup.summary.chain, log: last }];
+        let mut runs = vec![Run { chain: &backup.summary.chain, log: last, format: backup.summary.format }];
         for run in self.archived(backup, bucket, shard) {
             if last.until_ms < at_ms
                 && leads_to(run.log.whole, last.last)
@@ -204,7 +206,8 @@ impl Timeline {
             let archived = segment.content.buckets.iter().find(|archived| archived.number == bucket.number);
             // After a split, the number of a shard means other keys.
             let archived = archived.filter(|archived| archived.parts.len() == bucket.parts.len())?;
-            Some(Run { chain: &segment.summary.chain, log: archived.parts.get(shard)?.log.as_ref()? })
+            let log = archived.parts.get(shard)?.log.as_ref()?;
+            Some(Run { chain: &segment.summary.chain, log, format: segment.summary.format })
         })
     }
 }

@@ -13,14 +13,17 @@ use slipring_service::{Kind, integer};
 
 use crate::encoding::split_number;
 use crate::fault::Done;
+use crate::node::Node;
 use crate::pages::Pages;
-use crate::table::Table;
+use crate::table::{Table, hashed};
 use crate::tree::Tree;
 
 /// Redis keeps up to this many integers in their order.
 const INTEGERS_MAX: usize = 512;
 /// The length of the lowest integer as text.
 const INTEGER_BYTES_MAX: usize = 20;
+/// If a set has more than this many times the members of another one, few of those share one of its leaves.
+const NEIGHBOURS_RATIO_MAX: usize = 16;
 
 pub(crate) struct Set<'k> {
     pub(crate) pages: Pages<'k>,
@@ -35,6 +38,35 @@ enum SetForm {
     Unexamined = 0,
     Table = 1,
     Integers = 2,
+}
+
+/// Looks up the members of one set in another one.
+pub(crate) struct SetProbe<'s, 'k> {
+    set: &'s Set<'k>,
+    /// Large sets all have the same order, so consecutive members tend to lie in one leaf.
+    expects_neighbours: bool,
+    leaf: Option<Node<'static>>,
+}
+
+impl<'s, 'k> SetProbe<'s, 'k> {
+    /// A probe of `set` for the members of `source`, in their order.
+    pub(crate) fn new(set: &'s Set<'k>, source: &Set<'_>) -> Self {
+        let are_large = set.table.is_large && source.table.is_large;
+        Self {
+            set,
+            expects_neighbours: are_large && set.len() / NEIGHBOURS_RATIO_MAX <= source.len(),
+            leaf: None,
+        }
+    }
+
+    pub(crate) fn has(&mut self, member: &[u8]) -> Result<bool, Error> {
+        let set = self.set;
+        set.pages.keys.step()?;
+        if !self.expects_neighbours {
+            return set.has(member);
+        }
+        set.table.tree.contains_near(&set.pages, &hashed(member), &mut self.leaf)
+    }
 }
 
 impl<'k> Set<'k> {

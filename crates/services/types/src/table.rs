@@ -101,14 +101,23 @@ impl Table {
         if !self.is_large {
             return self.tree.splice(pages, 0..self.len(), &entries);
         }
-        let mut keyed: Vec<(Vec<u8>, &[u8])> =
-            entries.into_iter().map(|(member, value)| (hashed(member).into_vec(), value)).collect();
-        keyed.sort_unstable();
-        self.tree.splice(
-            pages,
-            0..self.len(),
-            &keyed.iter().map(|(key, value)| (&key[..], *value)).collect::<Vec<_>>(),
-        )
+        let mut sorted: Vec<_> = entries.into_iter().map(|entry| (hash_of(entry.0), entry)).collect();
+        // The members of other large tables come in sorted runs, which this sort only merges.
+        sorted.sort();
+        let mut keys =
+            Vec::with_capacity(sorted.iter().map(|(_, (member, _))| HASH_BYTES + member.len()).sum());
+        for (hash, (member, _)) in &sorted {
+            keys.extend_from_slice(&hash.to_be_bytes());
+            keys.extend_from_slice(member);
+        }
+        let mut rest = keys.as_slice();
+        let mut keyed = Vec::with_capacity(sorted.len());
+        for (_, (member, value)) in sorted {
+            let (key, behind) = rest.split_at(HASH_BYTES + member.len());
+            keyed.push((key, value));
+            rest = behind;
+        }
+        self.tree.splice(pages, 0..self.len(), &keyed)
     }
 
     /// Removes a member. Returns its value.
@@ -161,6 +170,11 @@ impl Table {
     }
 }
 
-fn hashed(member: &[u8]) -> Scratch {
-    joined(&(xxhash_rust::xxh3::xxh3_64(member) as u32).to_be_bytes(), member)
+/// The key of a member in a large table.
+pub(crate) fn hashed(member: &[u8]) -> Scratch {
+    joined(&hash_of(member).to_be_bytes(), member)
+}
+
+fn hash_of(member: &[u8]) -> u32 {
+    xxhash_rust::xxh3::xxh3_64(member) as u32
 }

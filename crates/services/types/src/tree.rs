@@ -146,6 +146,26 @@ impl Tree {
         self.search::<false>(pages, key, &mut 0)
     }
 
+    /// Whether the tree has a key. `leaf` keeps the page of the last search, so a run of neighbouring keys descends only once.
+    /// The tree must not change between the calls.
+    pub(crate) fn contains_near(
+        &self,
+        pages: &Pages<'_>,
+        key: &[u8],
+        leaf: &mut Option<Node<'static>>,
+    ) -> Result<bool, Error> {
+        if let Some(leaf) = leaf {
+            let leaf = NodeView::of(leaf)?;
+            let place = leaf.search(key)?;
+            if place.is_found || place.previous < place.offset && place.offset < leaf.len() {
+                return Ok(place.is_found);
+            }
+        }
+        let cursor = self.seek(pages, key)?;
+        *leaf = cursor.path.last().map(|step| pages.get(step.child.page)).transpose()?;
+        Ok(cursor.value.is_some())
+    }
+
     /// As [`Tree::seek`], in a small tree whose keys have no order. The place for a new key is the end.
     pub(crate) fn seek_unordered(&self, pages: &Pages<'_>, key: &[u8]) -> Result<Cursor, Error> {
         if let Some((in_root, value)) = self.find_in_plain_root(key) {

@@ -9,7 +9,7 @@ use slipring_service::redis_flags::*;
 use crate::call::Call;
 use crate::command::{Command, Find, KeySpec, command};
 use crate::fault::{Done, SYNTAX, ensure};
-use crate::set::Set;
+use crate::set::{Set, SetProbe};
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
@@ -116,25 +116,47 @@ fn combine(
     call.hold_for_list::<Set<'_>>(keys.len())?;
     let mut sets: Vec<Set<'_>> = keys.iter().map(|key| Set::open(call.keys, key)).collect::<Done<_>>()?;
     if operation == Operation::Union {
-        let mut seen = BTreeSet::new();
-        let mut add =
-            |member: &[u8]| Ok(seen.contains(member) || seen.insert(call.collect(member)?) && visit(member)?);
-        return Ok(sets.iter().try_for_each(|set| set.all(&mut add))?);
+        return Ok(unite(call, &sets, visit)?);
     }
     let must_have = operation == Operation::Intersection;
     if must_have {
         sets.sort_by_key(Set::len);
     }
     let Some((first, others)) = sets.split_first() else { return Ok(()) };
+    call.hold_for_list::<SetProbe<'_, '_>>(others.len())?;
+    let mut others: Vec<_> = others.iter().map(|other| SetProbe::new(other, first)).collect();
     Ok(first.all(|member| {
-        for other in others {
-            call.keys.step()?;
+        for other in &mut others {
             if other.has(member)? != must_have {
                 return Ok(true);
             }
         }
         visit(member)
     })?)
+}
+
+/// Visits each member of some sets once. The first set answers for itself, so a union of two needs no list of the members so far.
+fn unite(
+    call: &Call<'_>,
+    sets: &[Set<'_>],
+    mut visit: impl FnMut(&[u8]) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    let Some((first, mut others)) = sets.split_first() else { return Ok(()) };
+    first.all(&mut visit)?;
+    let mut seen = BTreeSet::new();
+    while let Some(set) = others.split_off_first() {
+        let mut first = SetProbe::new(first, set);
+        set.all(|member| {
+            if first.has(member)? || seen.contains(member) {
+                return Ok(true);
+            }
+            if !others.is_empty() {
+                seen.insert(call.collect(member)?);
+            }
+            visit(member)
+        })?;
+    }
+    Ok(())
 }
 
 fn members(call: &Call<'_>, from: usize, operation: Operation) -> Done<Vec<Bytes>> {

@@ -328,3 +328,32 @@ fn stream_returns_its_entries_whatever_their_schemas() {
         assert!(shard.run("xrevrange k + -").iter().eq(model.iter().rev().flatten()));
     });
 }
+
+#[test]
+fn algebra_equals_that_of_sets_of_any_sizes() {
+    for seed in 0..60 {
+        let mut rng = Rng::with_seed(seed);
+        let mut shard = Shard::held_for(rng.usize(..3));
+        let prefix = ["", "member:"][rng.usize(..2)];
+        let [a, b, c] = ["a", "b", "c"].map(|key| {
+            let count = [1, 20, 300, 6000][rng.usize(..4)];
+            let members: Vec<_> = (0..count).map(|_| format!("{prefix}{}", rng.u32(..8000))).collect();
+            shard.run(&format!("sadd {key} {}", members.join(" ")));
+            BTreeSet::from_iter(members)
+        });
+        let results = [("sinter", &(&a & &b) & &c), ("sunion", &(&a | &b) | &c), ("sdiff", &(&a - &b) - &c)];
+        for (command, expected) in results {
+            let mut listed = shard.run(&format!("{command} a b c"));
+            listed.sort();
+            assert!(listed.iter().eq(&expected), "{command}, seed {seed}");
+            assert_eq!(shard.run(&format!("{command}store out a b c")), number(expected.len()));
+            assert!(
+                shard
+                    .run(&format!("{command} a b c"))
+                    .iter()
+                    .take(50)
+                    .all(|member| { shard.ask(&["sismember", "out", member]) == ["1"] })
+            );
+        }
+    }
+}

@@ -3,6 +3,7 @@
 mod quorum;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -17,6 +18,9 @@ use crate::failure::unknown_bucket;
 
 /// The pause before a replica that cannot count yet is asked again.
 const COUNT_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// Consecutive partitions, and the node that counts them.
+type Source = (Range<u16>, NodeId);
 
 /// The keys to count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,16 +64,16 @@ impl Ranges {
         })
     }
 
-    /// Each partition of a region, with its leader or its first healthy replica. Fails if too few replicas can be reached.
+    /// The partitions of a region, with their leaders or their first healthy replicas. Fails if too few replicas can be reached.
     fn sources(
         &self,
         view: &View,
         bucket: &BucketView,
         region: &Region,
         read_acks: Option<u8>,
-    ) -> Result<BTreeMap<PartitionId, NodeId>, Error> {
+    ) -> Result<Vec<Source>, Error> {
         let id = bucket.bucket.id;
-        let mut sources = BTreeMap::new();
+        let mut sources = Vec::new();
         // All partitions of a shard have one source.
         let source_bits = bucket.shards.map_or(view.bits, |shards| shards.ilog2() as u8);
         for piece in region.pieces(source_bits, Position(0), usize::MAX) {
@@ -85,7 +89,7 @@ impl Ranges {
                 let (_, place) = place_of(view, id, *piece.start())?;
                 self.read_quorum_of(view, id, place, read_acks)?;
             }
-            sources.extend(partitions.map(|partition| (PartitionId(partition), source)));
+            sources.push((partitions, source));
         }
         Ok(sources)
     }
@@ -94,19 +98,26 @@ impl Ranges {
         &self,
         view: &View,
         bucket: &BucketView,
-        mut sources: BTreeMap<PartitionId, NodeId>,
+        mut sources: Vec<Source>,
         counted: Counted,
         read_acks: Option<u8>,
     ) -> Result<u64, Error> {
         if bucket.shards.is_none() {
-            self.choose_current_replicas(view, bucket, &mut sources, read_acks).await?;
+            let each =
+                |(partitions, source): Source| partitions.map(move |number| (PartitionId(number), source));
+            let mut replicas = sources.into_iter().flat_map(each).collect();
+            self.choose_current_replicas(view, bucket, &mut replicas, read_acks).await?;
+            sources = replicas
+                .into_iter()
+                .map(|(PartitionId(number), source)| (number..number + 1, source))
+                .collect();
         }
         let is_ending = counted == Counted::Ending;
         let nothing =
             || Count { bucket: bucket.bucket.id, bits: view.bits, partitions: Vec::new(), is_ending };
         let mut counts = BTreeMap::new();
-        for (partition, source) in sources {
-            counts.entry(source).or_insert_with(nothing).partitions.push(partition.0);
+        for (partitions, source) in sources {
+            counts.entry(source).or_insert_with(nothing).partitions.extend(partitions);
         }
         self.sum(counts).await
     }

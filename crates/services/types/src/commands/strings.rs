@@ -9,11 +9,13 @@ mod parts;
 use bytes::Bytes;
 use slipring_formats::resp::Digits;
 use slipring_kv::{ComparingSet, Condition, KV, Key, Kv, MultiSet, Request, Response, Tally};
+use slipring_model::{Position, record_name};
 use slipring_service::keyspace::{KeyUse, Members};
 use slipring_service::redis_flags::*;
 use slipring_service::{
     Cells, Change, Context, Footprint, Kind, RedisCall, RedisCommand, RedisReply, RedisRequest, Service,
 };
+use smallvec::SmallVec;
 
 use super::keys::{self, Describe};
 use super::open_key::OpenKey;
@@ -24,6 +26,9 @@ pub(super) use comparing::COMMANDS as COMPARING_COMMANDS;
 use parts::Part;
 
 const COPIES: Flags = REPLACES_OTHER | INSERTS_OTHER;
+/// The most keys that are prefetched together, and the fewest that repay it.
+const PREFETCH_KEYS: usize = 32;
+const PREFETCH_KEYS_MIN: usize = 4;
 
 /// Whether no request of the key-value service can express this form of its command, so that only a keyspace can run it.
 #[must_use]
@@ -204,7 +209,11 @@ impl KvCommand {
             call.out.array(requests.len());
         }
         let mut sum = 0;
-        for arguments in requests {
+        let all = call.rest(self.first_key);
+        for (number, arguments) in requests.enumerate() {
+            if number % PREFETCH_KEYS == 0 && !call.keys.merges {
+                self.prefetch(call, all.split_at(number * self.words_per_key()).1);
+            }
             match self.run_request(call, arguments, effects)? {
                 reply if is_array => call.out.tree(&reply)?,
                 RedisReply::Integer(count) => sum += count,
@@ -217,6 +226,16 @@ impl KvCommand {
             call.out.ok();
         }
         Ok(())
+    }
+
+    /// Lets the CPU cache misses of the first keys among some arguments overlap.
+    fn prefetch(&self, call: &Call<'_>, arguments: &[Bytes]) {
+        if arguments.len() >= PREFETCH_KEYS_MIN * self.words_per_key() {
+            let keys = arguments.iter().step_by(self.words_per_key()).take(PREFETCH_KEYS);
+            let positions: SmallVec<_, PREFETCH_KEYS> =
+                keys.map(|key| Position::of(&record_name::of_key(key))).collect();
+            call.keys.prefetch(&positions);
+        }
     }
 
     /// Runs `MSETEX`.

@@ -25,15 +25,14 @@ pub(super) fn merge(body: &[u8], ranks: &mut [u8]) {
 }
 
 pub(super) fn histogram(body: &[u8]) -> Histogram {
-    let mut histogram = Histogram::default();
+    // Most registers have one of a few ranks. With one counter for each rank, every addition would wait for an earlier one.
+    let mut lanes: [Histogram; 4] = Default::default();
     for group in body.as_chunks().0 {
-        let [first, second, third, fourth] = ranks_of(*group);
-        histogram.add(first, 1);
-        histogram.add(second, 1);
-        histogram.add(third, 1);
-        histogram.add(fourth, 1);
+        for (lane, rank) in lanes.iter_mut().zip(ranks_of(*group)) {
+            lane.add(rank, 1);
+        }
     }
-    histogram
+    Histogram::sum(&lanes)
 }
 
 pub(super) fn encode(ranks: &[u8]) -> Vec<u8> {

@@ -24,6 +24,16 @@ impl Histogram {
             *count = count.wrapping_add(registers);
         }
     }
+
+    pub(super) fn sum(parts: &[Self]) -> Self {
+        let mut sum = Self::default();
+        for part in parts {
+            for (all, registers) in sum.0.iter_mut().zip(part.0) {
+                *all += registers;
+            }
+        }
+        sum
+    }
 }
 
 pub(super) fn count(histogram: &Histogram) -> u64 {

@@ -1,4 +1,4 @@
-"""A restore or a rewind evicts no key that a bucket has held, whatever its size limit was before or afterwards."""
+"""A restore or a rewind evicts no key that a bucket has held, and none of another bucket, whatever its size limit was before or afterwards."""
 
 import json
 
@@ -85,3 +85,21 @@ def test_rewind_keeps_the_present_settings_unless_they_would_evict(tmp_path):
             assert [limit_of(node, name)[0] for name in names] == [100 * MIB, 200 * MIB, 100 * MIB]
             assert [keys_after_a_write(node, name) for name in names] == [KEYS] * 3
             assert json.loads(http(node, "GET", "/v1/buckets/raised")[1])["policy"]["reads"] == "lease"
+
+
+def test_rewind_of_one_database_evicts_no_key_of_another(tmp_path):
+    shared = (*LOW, "limit_scope=shared")
+    with running(1, "--profile", "redis") as cluster:
+        (node,) = cluster.nodes
+        rewound, other = (strong.client(node, strong.create(cluster, name, *shared)) for name in ("rewound", "other"))
+        schedule(node, tmp_path / "target")
+        fill(rewound, "key", 200)
+        moment = quiet_moment()
+        rewound.flushdb()
+        wait_until("the flush has made room", lambda: other.info("memory")["used_memory"] < 1000)
+        fill(other, "key", 200)
+
+        assert "for this bucket alone" in done(rewind(node, "--to", moment, "--bucket", "rewound", "--yes"))
+        done(rewind(node, "--finish", "--yes"))
+        assert [limit_of(node, name)[2] for name in ("rewound", "other")] == [None, "shared"]
+        assert [keys_after_a_write(node, name) for name in ("rewound", "other")] == [200, 200]

@@ -16,7 +16,7 @@ use crate::manifest::{SavedBucket, Summary};
 use crate::moment::{BucketsAt, Source};
 use crate::omissions::Omissions;
 use crate::restore::{Planned, check_files, fill_bucket};
-use crate::size_limits::{unless_it_evicts, with_limit};
+use crate::size_limits::{unless_it_crowds, unless_it_evicts, with_limit};
 use crate::timeline::{Timeline, merge_covers};
 
 /// Why there is no plan.
@@ -85,6 +85,7 @@ pub(crate) fn plan(
     if request.chosen.is_empty() {
         planner.add_newer_buckets();
     }
+    planner.spare_other_buckets();
     planner.check_labels()?;
     Ok(planner.preview)
 }
@@ -239,6 +240,27 @@ impl Planner<'_> {
                     self.note(Some(*bucket), None, RewoundData::SetAside);
                     self.preview.plan.relabeled.insert(*bucket, None);
                 }
+            }
+        }
+    }
+
+    /// Takes the restored buckets out of the limits that they would share with the other ones.
+    fn spare_other_buckets(&mut self) {
+        let RewindPreview { plan, buckets: effects } = &mut self.preview;
+        let is_kept = |bucket: &BucketId| {
+            plan.relabeled.get(bucket) != Some(&None)
+                && plan.restored.iter().all(|one| one.replaces != Some(*bucket))
+        };
+        let kept = self.live.buckets.iter().filter(|(bucket, _)| is_kept(bucket));
+        let kept: Vec<_> = kept.map(|(_, entry)| entry.policy.size_limit()).collect();
+        for RewoundBucket { label, policy, .. } in &mut plan.restored {
+            let limit = unless_it_crowds(policy.size_limit(), kept.iter().copied());
+            if limit == policy.size_limit() {
+                continue;
+            }
+            *policy = with_limit(policy, limit);
+            if let Some(effect) = effects.iter_mut().find(|effect| effect.then.as_ref() == Some(label)) {
+                effect.size_limit = Some(limit);
             }
         }
     }

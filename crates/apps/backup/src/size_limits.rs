@@ -1,6 +1,7 @@
 //! The size limits of strong buckets over time. An operator may change a limit between two backups.
 //!
-//! Invariant: a restored bucket gets no limit that evicts keys which the bucket has held under its limit of the moment.
+//! Invariant: a restored bucket gets no limit that evicts keys which the bucket has held under its limit of the moment, and
+//! its keys make no other bucket evict.
 
 use std::collections::BTreeMap;
 
@@ -47,6 +48,17 @@ pub(crate) fn unless_it_evicts(wanted: SizeLimit, held: SizeLimit) -> SizeLimit 
     if fits { wanted } else { held }
 }
 
+/// Returns `wanted`, or the same limit for one bucket alone if its restored keys could push out those of a bucket that keeps its data.
+/// `kept` are the limits of those buckets.
+pub(crate) fn unless_it_crowds(wanted: SizeLimit, mut kept: impl Iterator<Item = SizeLimit>) -> SizeLimit {
+    let evicts = wanted.max_bytes.is_some() && wanted.eviction != Eviction::Never;
+    if evicts && kept.any(|other| wanted.is_shared_with(other)) {
+        SizeLimit { scope: LimitScope::Bucket, ..wanted }
+    } else {
+        wanted
+    }
+}
+
 /// The policy with another limit. Only a strong bucket has one.
 pub(crate) fn with_limit(policy: &BucketPolicy, limit: SizeLimit) -> BucketPolicy {
     if !policy.is_strong() {
@@ -88,6 +100,19 @@ mod tests {
         ] {
             let expected = if stays { wanted } else { held };
             assert_eq!(unless_it_evicts(wanted, held), expected, "{wanted:?} for {held:?}");
+        }
+    }
+
+    #[test]
+    fn restored_bucket_shares_no_evicting_limit_with_one_that_keeps_its_data() {
+        let shared = |limit| SizeLimit { scope: LimitScope::Shared, ..limit };
+        let full = shared(limit(2, Eviction::Never));
+        for (wanted, kept, expected) in [
+            (shared(lru(2)), vec![lru(2), shared(lru(2))], lru(2)),
+            (shared(lru(2)), vec![lru(2), shared(lru(3))], shared(lru(2))),
+            (full, vec![full], full),
+        ] {
+            assert_eq!(unless_it_crowds(wanted, kept.into_iter()), expected);
         }
     }
 

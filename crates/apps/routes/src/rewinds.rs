@@ -56,7 +56,7 @@ struct PlannedBucket {
     saved_ms: Option<u64>,
     /// With left_alone: why.
     reason: Option<String>,
-    /// Its size limit afterwards, if that changes. The present one could evict the rewound keys.
+    /// Its size limit afterwards, if that changes. The present one could evict the rewound keys, or those of another bucket.
     new_limit: Option<PlannedLimit>,
 }
 
@@ -66,6 +66,8 @@ struct PlannedLimit {
     max_bytes: Option<u64>,
     /// The keys that it evicts, such as allkeys-lru.
     eviction: &'static str,
+    /// Whether it shares the limit with the other buckets that have limit_scope=shared.
+    is_shared: bool,
 }
 
 #[derive(Serialize)]
@@ -146,6 +148,7 @@ fn planned(RewindEffect { now, then, data, size_limit }: RewindEffect) -> Planne
     let new_limit = size_limit.map(|limit| PlannedLimit {
         max_bytes: limit.max_bytes.map(u64::from),
         eviction: limit.eviction.name(),
+        is_shared: limit.is_shared_with(limit),
     });
     PlannedBucket { name, number, new_name, new_number, effect, saved_ms, reason, new_limit }
 }

@@ -10,7 +10,7 @@ use crate::cluster::Session;
 use crate::error::Error;
 use crate::manifest::{Content, SavedBucket};
 use crate::omissions::Omissions;
-use crate::size_limits::unless_it_evicts;
+use crate::size_limits::{unless_it_crowds, unless_it_evicts};
 
 /// The buckets up to this one exist from the founding of a cluster.
 const LAST_FOUNDED: BucketId = BucketId(1);
@@ -76,7 +76,8 @@ fn has_same_storage(present: &BucketPolicy, saved: &BucketPolicy) -> bool {
         && present.ttl_ms == saved.ttl_ms
 }
 
-/// Gives a bucket that has existed its saved size limit, if its own could evict the restored keys.
+/// Gives a bucket that has existed its saved size limit, if its own could evict the restored keys. The bucket also leaves
+/// a shared limit under which those keys could push out the keys of another bucket.
 pub(super) fn make_room(
     session: &mut Session<'_>,
     catalogue: &Catalogue,
@@ -85,7 +86,9 @@ pub(super) fn make_room(
 ) -> Result<(), Error> {
     let Some((bucket, entry)) = named(catalogue, name) else { return Ok(()) };
     let own = entry.policy.size_limit();
-    let limit = unless_it_evicts(own, saved.size_limit());
+    let others = catalogue.buckets.iter().filter(|(other, _)| **other != bucket);
+    let others = others.map(|(_, other)| other.policy.size_limit());
+    let limit = unless_it_crowds(unless_it_evicts(own, saved.size_limit()), others);
     if limit == own {
         return Ok(());
     }

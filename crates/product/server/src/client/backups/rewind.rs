@@ -206,7 +206,9 @@ fn show_plan(client: &Client, to_ms: u64, plan: &Value) -> anyhow::Result<()> {
             (Value::Null, _) => data,
             (_, Value::Null) => format!("{data}, again without a size limit"),
             (_, bytes) => {
-                format!("{data}, again with max_bytes={bytes} and {}", field("/new_limit/eviction"))
+                let scope =
+                    if at(bucket, "/new_limit/is_shared") == false { ", for this bucket alone" } else { "" };
+                format!("{data}, again with max_bytes={bytes} and {}{scope}", field("/new_limit/eviction"))
             }
         };
         let name = if at(bucket, "/name").is_null() { "(deleted)".to_owned() } else { field("/name") };

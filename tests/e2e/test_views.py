@@ -182,7 +182,8 @@ def test_plain_client_that_probes_finds_no_cluster(ring, options):
         with pytest.raises(redis.ResponseError) as refused:
             redis.Redis(port=node.redis_port, **options).execute_command(*words.split())
         expected = "This instance has cluster support disabled"
-        assert str(refused.value).startswith(expected) and node.redis_cluster in str(refused.value)
+        advice = f": this node serves cluster clients at {node.redis_cluster}" if "CLUSTER" in words else ""
+        assert str(refused.value) == expected + advice
 
 
 def test_cluster_port_has_one_database_as_in_redis(ring):

@@ -131,8 +131,9 @@ async fn each_view_of_a_node_is_true_in_itself() {
     let refusal =
         "-ERR This instance has cluster support disabled: this node serves cluster clients at a:4\r\n";
     exchange(&mut plain, "READONLY\r\nCLUSTER KEYSLOT foo\r\nSELECT 1\r\n", "+OK\r\n:12182\r\n+OK\r\n").await;
-    for command in ["CLUSTER SLOTS\r\n", "READONLY\r\n", "READWRITE\r\n", "ASKING\r\n"] {
-        exchange(&mut plain, command, refusal).await;
+    exchange(&mut plain, "CLUSTER SLOTS\r\n", refusal).await;
+    for command in ["READONLY\r\n", "READWRITE\r\n", "ASKING\r\n"] {
+        exchange(&mut plain, command, "-ERR This instance has cluster support disabled\r\n").await;
     }
     exchange(&mut plain, "SELECT 0\r\n", "+OK\r\n").await;
     exchange(&mut cluster, "READONLY\r\nASKING\r\nCLUSTER KEYSLOT foo\r\n", "+OK\r\n+OK\r\n:12182\r\n").await;

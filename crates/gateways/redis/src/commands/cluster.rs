@@ -152,22 +152,28 @@ fn help(context: &mut dyn Context, command: &[Bytes]) {
     }
 }
 
-/// Refuses a command of Redis Cluster if the answer would mislead an ordinary client. Returns whether it did.
+const DISABLED: &str = "ERR This instance has cluster support disabled";
+
+/// Whether the answer to a command of Redis Cluster would mislead an ordinary client.
 ///
 /// On the plain port, the answers lead a cluster client to the cluster ports. Those have only the first bucket.
+fn would_mislead(context: &mut dyn Context, node: &Node) -> bool {
+    let has_cluster_port = !node.addresses().redis_cluster.is_empty();
+    let leads_to_cluster =
+        context.database() == 0 && has_cluster_port && !detects_clusters(&context.library());
+    !context.is_cluster() && !leads_to_cluster
+}
+
+/// Refuses a command of Redis Cluster if its answer [would mislead](would_mislead). Returns whether it did.
 fn refuses(context: &mut dyn Context) -> bool {
     let Some(node) = context.node() else { return true };
-    let address = node.addresses().redis_cluster.as_str();
-    if context.is_cluster()
-        || context.database() == 0 && !address.is_empty() && !detects_clusters(&context.library())
-    {
+    if !would_mislead(context, &node) {
         return false;
     }
-    let disabled = "ERR This instance has cluster support disabled";
-    match address {
-        "" => context.writer().error(disabled),
+    match node.addresses().redis_cluster.as_str() {
+        "" => context.writer().error(DISABLED),
         address => {
-            context.writer().error(format!("{disabled}: this node serves cluster clients at {address}"));
+            context.writer().error(format!("{DISABLED}: this node serves cluster clients at {address}"));
         }
     }
     true
@@ -175,7 +181,11 @@ fn refuses(context: &mut dyn Context) -> bool {
 
 /// READONLY, READWRITE and ASKING have no effect, because every node serves every key.
 fn accept(context: &mut dyn Context, _command: &[Bytes]) {
-    if !refuses(context) {
+    let Some(node) = context.node() else { return };
+    if would_mislead(context, &node) {
+        // `redis-cli --hotkeys` and `--bigkeys` send READONLY first, and go on only after exactly this text.
+        context.writer().error(DISABLED);
+    } else {
         context.writer().ok();
     }
 }

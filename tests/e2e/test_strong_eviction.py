@@ -2,6 +2,8 @@
 
 import itertools
 import json
+import subprocess
+import time
 
 import pytest
 import redis
@@ -56,6 +58,14 @@ def count(db, prefix):
 
 def wait_until_keys_fit(db, max_bytes=MIB):
     wait_until("the keys fit", lambda: db.dbsize() * len(VALUE) <= max_bytes)
+
+
+def each(db, prefix, count, *words, transaction=False):
+    """Runs a command on each key, and returns the replies."""
+    pipeline = db.pipeline(transaction=transaction)
+    for number in range(count):
+        pipeline.execute_command(*words, f"{prefix}:{number}")
+    return pipeline.execute()
 
 
 def limit_of(node, name):
@@ -228,7 +238,146 @@ def test_shards_share_the_limit_whatever_their_skew(alone):
     assert db.dbsize() == 240
     fill(db, "spread", 600)
     wait_until_keys_fit(db)
-    assert db.dbsize() > 150
+    wait_until("the older keys are gone", lambda: count(db, "{one}") == 0)
+    assert db.dbsize() > 230
+
+
+def test_large_values_in_many_shards_leave_oldest_first(alone):
+    _, db = limited(alone, "allkeys-lru", "shards=16", max_bytes=4 * MIB)
+    for number in range(24):
+        db.set(f"large:{number:02}", bytes(500_000))
+    wait_until("the values fit", lambda: db.dbsize() <= 8)
+    assert sorted(db.keys()) == [b"large:%02d" % number for number in range(16, 24)]
+
+
+def test_inspection_is_no_use_of_a_key(alone):
+    name, db = limited(alone, "allkeys-lfu", "shards=4")
+    keys = [f"key:{number}" for number in range(8)]
+    db.mset(dict.fromkeys([*keys, "untouched"], "value"))
+    quiet = strong.client(alone.nodes[0], strong.bucket(alone.nodes[0], name)["number"], single_connection_client=True)
+    quiet.execute_command("CLIENT", "NO-TOUCH", "ON")
+    for transaction in (False, True):
+        for command in ("EXISTS", "TYPE", "PTTL", "EXPIRETIME", "MEMORY USAGE", "OBJECT REFCOUNT"):
+            each(db, "key", 8, command, transaction=transaction)
+    assert db.exists(*keys) == 8 and db.eval("return redis.call('type', KEYS[1])", 1, keys[0]) == b"string"
+    with db.pipeline() as watching:
+        watching.watch(*keys)
+    assert quiet.mget(keys) == [b"value"] * 8 and quiet.get(keys[0]) == b"value"
+    assert quiet.eval("return redis.call('get', KEYS[1])", 1, keys[0]) == b"value"
+    assert max(each(db, "key", 8, "OBJECT FREQ")) <= 5
+
+    db.get(keys[0])
+    db.mget(keys[1:5])
+    quiet.touch(keys[5])
+    db.set(keys[6], "other")
+    db.strlen(keys[7])
+    # All counters lose a step at the full minute, so the untouched key is read last.
+    assert min(each(db, "key", 8, "OBJECT FREQ")) > db.object("freq", "untouched")
+    with pytest.raises(redis.ResponseError, match="idle time not tracked"):
+        db.object("idletime", keys[0])
+    assert db.object("freq", "absent") is None
+
+
+def test_redis_cli_finds_the_hot_key_and_its_dump_uses_none(fresh, tmp_path):
+    name, db = limited(fresh, "allkeys-lfu")
+    node = fresh.nodes[0]
+    fill(db, "key", 20)
+    db.eval("for _ = 1, 1000 do redis.call('strlen', KEYS[1]) end", 1, "key:7")
+    program = ("redis-cli", "-p", str(node.redis_port), "-n", str(strong.bucket(node, name)["number"]))
+    subprocess.run((*program, "--rdb", tmp_path / "dump.rdb"), check=True, capture_output=True)
+    assert sorted(each(db, "key", 20, "OBJECT FREQ"))[-2] <= 5
+    report = subprocess.run((*program, "--hotkeys"), check=True, capture_output=True, text=True).stdout
+    assert "key:7" in next(line for line in report.splitlines() if line.startswith("hot key found"))
+
+
+def test_idle_time_counts_reads_without_a_limit(alone):
+    db = strong.client(alone.nodes[0], strong.create(alone, next(NAMES)))
+    db.mset({"read": 1, "dumped": 1, "idle": 1})
+    db.hset("hash", "field", 1)
+    wait_until("the keys are idle", lambda: db.object("idletime", "hash") >= 2)
+    began = time.monotonic()
+    assert db.get("read") and db.dump("dumped") and db.hget("hash", "field") and db.type("idle")
+    *used, idle = (db.object("idletime", key) for key in ("read", "dumped", "hash", "idle"))
+    assert max(used) <= time.monotonic() - began and idle >= 2
+    with pytest.raises(redis.ResponseError, match="frequency not tracked"):
+        db.object("freq", "read")
+
+
+def test_script_with_allow_oom_writes_to_a_full_bucket(fresh):
+    name, db = limited(fresh, "noeviction")
+    db.function_load(
+        "#!lua name=tidy\nredis.register_function{function_name='claim', flags={'allow-oom'},"
+        " callback=function(keys) return redis.call('incr', keys[1]) end}"
+    )
+    fill_until_rejected(db)
+    number = strong.bucket(fresh.nodes[0], name)["number"]
+    body = "\nreturn redis.call('incr', KEYS[1])"
+    for node in fresh.nodes:
+        db = strong.client(node, number)
+        assert db.eval("#!lua flags=allow-oom" + body, 1, "runs") + 1 == db.fcall("claim", 1, "runs")
+        with pytest.raises(redis.ResponseError, match=OOM):
+            db.eval("#!lua" + body, 1, "other")
+
+
+def test_fields_expire_by_themselves_and_cost_no_key(alone):
+    name, db = limited(alone, "allkeys-lru", "shards=2")
+    db.config_set("notify-keyspace-events", "Eh")
+    fields = [f"token:{number}" for number in range(100)]
+    channel = f"__keyevent@{strong.bucket(alone.nodes[0], name)['number']}__:hexpired"
+    with db.pubsub() as events:
+        events.subscribe(channel)
+        assert events.get_message(timeout=30)["type"] == "subscribe"
+        for key in ("a", "{b}:old"):
+            db.hset(key, mapping={"name": "Ada", **dict.fromkeys(fields, VALUE)})
+            db.execute_command("HPEXPIRE", key, 2000, "FIELDS", len(fields), *fields)
+        # The slots of a and b are in different halves.
+        db.rename("{b}:old", "{a}:new")
+        assert {events.get_message(timeout=30)["data"] for _ in range(2)} == {b"a", b"{a}:new"}
+    wait_until("the fields are freed", lambda: db.info("memory")["used_memory"] < 50_000)
+    fill(db, "page", 230)
+    assert db.dbsize() == 232 and db.hgetall("a") == {b"name": b"Ada"}
+
+
+def fill_and_read_the_oldest(db):
+    fill(db, "hot", 50)
+    fill(db, "cold", 190)
+    for _ in range(300):
+        each(db, "hot", 50, "GET")
+
+
+def assert_that_only_cold_keys_leave(db):
+    wait_until("the leader takes a write", lambda: db.set("probe", 1))
+    fill(db, "new", 120)
+    wait_until_keys_fit(db)
+    assert count(db, "hot") == 50 and count(db, "cold") < 100
+
+
+@pytest.mark.parametrize("order", ["lru", "lfu"])
+def test_restart_keeps_the_keys_in_use(order):
+    with running(1) as cluster:
+        _, db = limited(cluster, f"allkeys-{order}")
+        fill_and_read_the_oldest(db)
+        cluster.nodes[0].terminate()
+        cluster.nodes[0].start()
+        assert_that_only_cold_keys_leave(db)
+
+
+def test_next_leader_keeps_the_keys_in_use(fresh):
+    name, db = limited(fresh, "allkeys-lfu")
+    fill_and_read_the_oldest(db)
+    number = strong.bucket(fresh.nodes[0], name)["number"]
+    leader = strong.leader(fresh, name)
+    others = [node for node in fresh.nodes if node is not leader]
+
+    def knows_uses(local):
+        return all(local.object("freq", f"hot:{number}") > 6 for number in range(50))
+
+    for node in others:
+        local = strong.client(node, number, single_connection_client=True)
+        local.execute_command("SLIPRING.ACKS", 1, 2)
+        wait_until("the follower has the uses", lambda local=local: knows_uses(local))
+    leader.kill()
+    assert_that_only_cold_keys_leave(strong.client(others[0], number))
 
 
 def test_next_leader_goes_on_evicting_the_oldest_keys(fresh):
@@ -257,7 +406,8 @@ def test_databases_of_a_configuration_share_its_limit_and_a_restore_keeps_it(tmp
         # The first database is idle, and must still make room.
         fill(second, "key", 600)
         wait_until("both databases fit", lambda: (first.dbsize() + second.dbsize()) * len(VALUE) <= 2 * MIB)
-        assert first.dbsize() > 240 and second.dbsize() > 240 and second.rpush("jobs", 1) == 1
+        wait_until("the older keys are gone", lambda: first.dbsize() == 0)
+        assert second.dbsize() > 490 and second.rpush("jobs", 1) == 1
 
         slipring("bucket", "set", "default", "--set", "max_bytes=3MiB", node=node)
         assert limit_of(node, "db3") == (3 * MIB, "allkeys-lru", "shared")

@@ -38,6 +38,7 @@ mod supervise;
 mod sync;
 mod transactions;
 mod unsafe_recovery;
+mod uses;
 mod waiters;
 mod wake_ups;
 mod watch;

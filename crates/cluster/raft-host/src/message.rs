@@ -95,7 +95,7 @@ pub(crate) enum Body {
         term: u64,
         numbers: Vec<u64>,
     },
-    /// The sender leads a shard of this size. Only a bucket with a size limit sends it, which needs version 14.
+    /// As `RankedSize` without the bands, while a member may have version 14.
     Size(ShardSize),
     /// The sender's transactions that have locks in the shard, or no longer need their decisions.
     Transactions(Notice),
@@ -106,6 +106,19 @@ pub(crate) enum Body {
         from: Position,
         revision: u64,
     },
+    /// The sender leads a shard of this size, and has these bands unless it has not looked yet. It needs version 15.
+    RankedSize(ShardSize, Option<Vec<Band>>),
+    /// A list of [`KeyUses`](slipring_replica::KeyUses) in the shard. It needs version 15.
+    Uses(Bytes),
+}
+
+/// Some evictable keys of a shard that are adjacent in the order of eviction. A shard reports its bands in that order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Band {
+    /// The rank of its first key. Ranks of shards under one limit are comparable, and the lowest leaves first.
+    pub(crate) rank: u64,
+    /// An estimate of its size.
+    pub(crate) bytes: u64,
 }
 
 /// What a shard takes of its size limit.
@@ -236,6 +249,7 @@ impl Body {
             }
             Self::Run { jobs, .. } => jobs.iter().map(|job| job.task.bytes()).sum(),
             Self::Ran { outcomes, .. } => outcomes.iter().map(|(_, outcome)| outcome.bytes()).sum(),
+            Self::Uses(list) => list.len(),
             _ => 0,
         }
     }

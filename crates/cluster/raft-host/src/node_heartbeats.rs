@@ -54,7 +54,7 @@ impl<'h> SleepTick<'h> {
         let mut queues = shard.queues.lock();
         let has_work = queues.len() > 0 || queues.events.as_ref().is_none_or(|events| !events.is_empty());
         let leads = queues.leader.is_some_and(|leader| leader.node == self.host.local.me);
-        let has_work = has_work || leads && self.host.sizes.must_evict(&self.view.layout, shard.id);
+        let has_work = has_work || leads && self.host.sizes.needs_leader(&self.view.layout, shard.id);
         let Some(Sleeping { sleep, alarm, epoch }) = &mut queues.sleeping else { return false };
         let is_due = sleep.ticks() >= alarm.ticks || self.time_ms >= alarm.time_ms;
         if has_work || is_due || sleep.is_over() || *epoch != self.view.epoch() {

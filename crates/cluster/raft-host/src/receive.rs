@@ -11,8 +11,9 @@ use crate::job::{Job, Peer, Task};
 use crate::message::{Body, Forwarded, Outcome, encode};
 use crate::queues::{Event, LeaderId};
 use crate::shard::{Report, Shard, is_full, overloaded};
+use crate::sizes::SizeReport;
 use crate::watch::Depth;
-use crate::{fill, forward, splitter, watch};
+use crate::{fill, forward, splitter, uses, watch};
 
 /// Handles a message. `id` is its number, for the answer to a question. `epoch` is that of the sender's layout.
 pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body, epoch: u64) {
@@ -24,7 +25,11 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
                 && check_epoch(&host.local.routing.load(), shard.id.bucket, epoch).is_err() => {}
         Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
         Body::Sum(sum) => shard.post(Event::Sum(sum)),
-        Body::Size(size) => host.sizes.note(shard.id, size),
+        Body::Size(size) => host.sizes.note(shard.id, SizeReport { size, bands: None }),
+        Body::RankedSize(size, bands) => {
+            host.sizes.note(shard.id, SizeReport { size, bands: bands.map(Arc::from) })
+        }
+        Body::Uses(list) => uses::receive(shard, &list),
         Body::Transactions(notice) => shard.post(Event::Transactions(notice)),
         Body::Wake { number, name } => {
             if !shard.wake_client(number, &name) {

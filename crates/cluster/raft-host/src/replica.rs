@@ -16,6 +16,7 @@ mod detached;
 mod dispatch;
 mod effects;
 mod eviction;
+mod field_expiry;
 mod in_flight;
 mod job_runner;
 mod leader;
@@ -160,8 +161,6 @@ pub(crate) struct Replica {
     pub(crate) inheritance: Option<Arc<Inheritance>>,
     /// Present in a bucket that may split, because the log of a half lacks the deletions of its parent.
     applied_deletions: Option<watched_keys::RecentDeletions>,
-    /// The uses of the parent whose lead it has inherited, until it begins to serve.
-    inherited_uses: Option<Arc<eviction::Uses>>,
     /// The failure of a write outside of a step. The next step ends with it.
     failure: Option<Error>,
 }

@@ -36,8 +36,9 @@ use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{BucketShards, ReadyLists, Report, Shard};
 use crate::sizes::ShardSizes;
 use crate::store::Store;
+use crate::uses::UseKeeper;
 use crate::wake_ups::{WakeUp, WakeUps};
-use crate::{admin, driver, fill, forward, receive, supervise, transactions, unsafe_recovery};
+use crate::{admin, driver, fill, forward, receive, supervise, transactions, unsafe_recovery, uses};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
@@ -50,6 +51,7 @@ const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 pub struct Shards {
     host: Arc<ShardHost>,
     ready: Arc<ReadyLists>,
+    uses: Arc<UseKeeper>,
     buckets: ArcSwap<BTreeMap<BucketId, BucketShards>>,
     /// The shards whose buckets have more now, until they have retired and have no jobs.
     ancestors: Mutex<Vec<Arc<Shard>>>,
@@ -84,6 +86,7 @@ impl Shards {
         Ok(Arc::new(Self {
             host,
             ready: Arc::new(ReadyLists::new(driver::count())),
+            uses: Arc::default(),
             buckets: ArcSwap::default(),
             ancestors: Mutex::default(),
             splitting: Mutex::default(),
@@ -107,6 +110,7 @@ impl Shards {
             );
         }
         self.adopt(&view);
+        self.uses.load(&self.host, &view);
         requests.route_with(Arc::downgrade(self) as Weak<dyn ShardRouter>);
         for number in 0..self.ready.drivers.len() {
             local.peering.tasks.run(
@@ -123,6 +127,7 @@ impl Shards {
 
     /// Adds the shards of a view before requests use it.
     pub fn adopt(&self, view: &View) {
+        uses::configure(view);
         let before = self.buckets.load();
         let mut buckets = BTreeMap::new();
         let mut splits = Vec::new();
@@ -309,6 +314,7 @@ impl Shards {
     pub fn hand_over(&self) -> Boxed<'_, ()> {
         Boxed::new(async move {
             self.host.is_stopping.store(true, Ordering::Relaxed);
+            uses::share(&self.host);
             let (buckets, me) = (self.buckets.load_full(), self.host.local.me);
             let hand_over = async |shard: &Arc<Shard>| {
                 let can_hand_over = matches!(*shard.report.lock(), Report::Open { can_hand_over: true, .. });
@@ -326,10 +332,11 @@ impl Shards {
         })
     }
 
-    /// Answers all requests that are left, and refuses later ones.
+    /// Answers all requests that are left, refuses later ones, and saves the uses of keys. A checkpoint should follow.
     pub fn stop(&self) {
         let stopped = Error::unavailable("the node has stopped; nothing was done: use another node");
         self.for_each(|shard| shard.end(stopped.clone()));
+        self.uses.save(&self.host, usize::MAX);
     }
 
     fn of(&self, bucket: BucketId) -> Result<Vec<Arc<Shard>>, Error> {

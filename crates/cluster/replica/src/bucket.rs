@@ -53,6 +53,7 @@ pub use shard::proposal::{
 };
 pub use shard::splices::Fetching;
 pub use shard::torn::UnfinishedFetch;
+pub use shard::uses::{KeyUses, USE_SEGMENTS, Use, UseTracking};
 pub use shard::{fetched, locks};
 
 /// A bucket on this node. It dereferences to its record store.
@@ -86,7 +87,9 @@ impl Bucket {
     ///
     /// The old bucket changes no record any more. It refuses requests under an older layout as stale.
     pub fn split(&self, bits: u8) -> Self {
-        Self::new(self.quorum.split(bits))
+        let mut successor = Self::new(self.quorum.split(bits));
+        successor.shard.uses = Arc::clone(&self.shard.uses);
+        successor
     }
 
     fn new(quorum: QuorumReplica) -> Self {

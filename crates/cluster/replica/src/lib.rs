@@ -16,10 +16,11 @@ mod view;
 
 pub use bucket::{
     Allowance, AwaitedKeys, Bucket, Capture, CellAddress, Clearing, Committed, Compared, DirtySet, Divided,
-    DropTimes, Dropped, EvictableKey, Executed, Fetching, KeySample, KeyTotals, MigrationStep, Notes,
-    ObjectMove, Outline, PAUSE_MAX, Page, Proposal, Proposed, Purpose, QuorumReplica, RecordStore, Refusal,
-    ShardPage, ShardState, ShardTable, StampClock, TableUsage, Taken, TtlChange, UnfinishedFetch, Wiped,
-    Workspace, Writer, changes, dead_cells, fetched, first_of, keys_of, locks, switching, transaction,
+    DropTimes, Dropped, EvictableKey, Executed, Fetching, KeySample, KeyTotals, KeyUses, MigrationStep,
+    Notes, ObjectMove, Outline, PAUSE_MAX, Page, Proposal, Proposed, Purpose, QuorumReplica, RecordStore,
+    Refusal, ShardPage, ShardState, ShardTable, StampClock, TableUsage, Taken, TtlChange, USE_SEGMENTS,
+    UnfinishedFetch, Use, UseTracking, Wiped, Workspace, Writer, changes, dead_cells, fetched, first_of,
+    keys_of, locks, switching, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};

@@ -215,7 +215,14 @@ fn run(
     };
     match task {
         &Task::Command {
-            waiter, is_retry, is_limited, is_reported, redelivers, ref exempt_lists, ..
+            waiter,
+            is_retry,
+            is_limited,
+            is_reported,
+            redelivers,
+            is_no_touch,
+            ref exempt_lists,
+            ..
         } => {
             let command = OnKeys::of(spec_of(request)).ok_or_else(|| {
                 Error::new(
@@ -223,7 +230,14 @@ fn run(
                     "the leader of the shard does not know the command; upgrade it",
                 )
             })?;
-            let client = Client { is_resp3: call.is_resp3, waiter, is_retry, is_limited, is_visible: None };
+            let client = Client {
+                is_resp3: call.is_resp3,
+                waiter,
+                is_retry,
+                is_limited,
+                is_no_touch,
+                ..Client::default()
+            };
             if let Some(waiter) = waiter.filter(|_| is_retry) {
                 keys.note_retry(waiter);
             }

@@ -116,6 +116,8 @@ pub(crate) struct Choices {
     /// Its user.
     pub(crate) login: Login,
     pub(crate) replication: Replication,
+    /// Whether its commands count as no use of their keys.
+    pub(crate) is_no_touch: bool,
 }
 
 /// The part of the clients' memory that one connection uses, and its limits.

@@ -112,10 +112,23 @@ pub(crate) struct Facts {
     ignores_values: bool,
     /// Its function on a keyspace.
     pub(crate) handler: Option<Handler>,
+    pub(crate) key_access: KeyAccess,
     consumes: bool,
     needs_executor: bool,
     needs_order: bool,
     has_movable_keys: bool,
+}
+
+/// Whether a command counts as a use of its keys, for eviction and `OBJECT`.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum KeyAccess {
+    /// It does, unless its client has asked for `NO-TOUCH`.
+    #[default]
+    Use,
+    /// It always does.
+    Touch,
+    /// It never does.
+    Inspection,
 }
 
 impl Spec {
@@ -164,6 +177,13 @@ impl Spec {
                 // The node of a script's client clears the other buckets after the commit.
                 "flushall" => Handler::named("flushdb"),
                 name => Handler::named(name),
+            },
+            key_access: match self.name.as_str() {
+                "touch" => KeyAccess::Touch,
+                "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime" | "memory|usage"
+                | "dbsize" | "keys" | "randomkey" | "scan" => KeyAccess::Inspection,
+                name if name.starts_with("object|") => KeyAccess::Inspection,
+                _ => KeyAccess::Use,
             },
             consumes: !self.has(flags::DENYOOM)
                 || self.has(flags::DELETE)

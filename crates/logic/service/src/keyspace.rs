@@ -46,7 +46,7 @@ pub use members::{KeyUse, MemberChange, MemberChanges, Members, Removal, Subkey,
 pub use named::NamedMembers;
 pub use page_cache::{CachedPage, PageCache, PageId, PageRecord};
 pub use paged_string::{PagedString, xor_into};
-pub use source::{Header, HeaderRecord, Source, expiry_of_hash};
+pub use source::{Header, HeaderRecord, KeyUsage, Source, expiry_of_hash};
 pub use summary::{HEADER_SLICE, Slice, Summary, slice_name, slice_of_name};
 
 use crate::{Cell, Context, KeyEvent, Kind, is_queue};
@@ -116,6 +116,10 @@ pub struct Keyspace<'s> {
     /// The step at which the time is checked next.
     next_check: Shared<u64>,
     random: Shared<u64>,
+    /// The number of the last command that has counted as a use of its keys.
+    using_commands: Shared<u32>,
+    /// That number while such a command runs. Otherwise 0.
+    using_command: Shared<u32>,
     memory: memory::Usage,
 }
 
@@ -143,6 +147,8 @@ struct Entry {
     /// Its record before the transaction.
     record: Option<HeaderRecord>,
     had_value: bool,
+    /// The number of the last command that has used it.
+    used_by: u32,
     is_changed: bool,
     /// Whether the stored pages are gone.
     is_cleared: bool,
@@ -197,6 +203,8 @@ impl<'s> Keyspace<'s> {
             steps,
             next_check: Shared::new(STEPS_PER_CHECK),
             random,
+            using_commands: Shared::new(0),
+            using_command: Shared::new(0),
             memory: memory::Usage::default(),
         }
     }
@@ -269,6 +277,7 @@ impl<'s> Keyspace<'s> {
                 Entry {
                     record: entry.record,
                     had_value: entry.had_value,
+                    used_by: entry.used_by,
                     is_cleared: true,
                     is_deleted,
                     edits,
@@ -329,6 +338,24 @@ impl<'s> Keyspace<'s> {
     /// Says whether the next changes work off stored data. The first change of a script or a transaction decides for all of it.
     pub fn set_consuming(&self, is_consuming: bool) {
         self.state.borrow_mut().is_consuming = is_consuming;
+    }
+
+    /// Says whether the next command counts as a use of the keys that it finds. No access counts before the first call.
+    #[inline]
+    pub fn set_using(&self, is_using: bool) {
+        self.using_commands.set(self.using_commands.get().saturating_add(1));
+        self.using_command.set(if is_using { self.using_commands.get() } else { 0 });
+    }
+
+    /// The uses of a key, if it exists and its bucket tracks them.
+    pub fn usage(&self, key: &Bytes) -> Result<Option<KeyUsage>, Error> {
+        let written_at_ms = self.get(key)?.map(|header| header.written_at_ms);
+        Ok(written_at_ms.and_then(|at_ms| self.source.usage(&name_of(key), at_ms)))
+    }
+
+    /// Asks for the removal of the expired fields of a hash at this time, even if no command comes.
+    pub fn note_field_expiry(&self, key: &Bytes, at_ms: u64) {
+        self.source.note_field_expiry(&name_of(key), at_ms);
     }
 
     /// Notes an event.
@@ -431,7 +458,19 @@ impl<'s> Keyspace<'s> {
             Some(entry) => entry,
             None => self.load_entry(state, key)?,
         };
+        if entry.used_by < self.using_command.get() {
+            self.note_use(key, entry);
+        }
         Ok(visit(entry))
+    }
+
+    /// A command asks for its key several times, and only the first time counts. The command that creates a key does not use it.
+    fn note_use(&self, key: &Bytes, entry: &mut Entry) {
+        entry.used_by = self.using_command.get();
+        if entry.header.is_some() && !self.merges {
+            let position = entry.record.map_or_else(|| Position::of(&name_of(key)), |record| record.position);
+            self.source.note_use(position);
+        }
     }
 
     fn load_entry<'e>(&self, state: &'e mut State, key: &Bytes) -> Result<&'e mut Entry, Error> {

@@ -31,6 +31,10 @@ pub struct Client<'c> {
     pub is_retry: bool,
     /// Whether its user may not read all keys.
     pub is_limited: bool,
+    /// Whether its commands count as no use of their keys, as after `CLIENT NO-TOUCH`.
+    pub is_no_touch: bool,
+    /// Whether its writes may exceed a size limit, as those of a script with the flag `allow-oom`.
+    pub allows_oom: bool,
     /// Selects the keys that a listing shows. Absent if it shows all.
     pub is_visible: Option<&'c KeyFilter<'c>>,
 }

@@ -1,8 +1,8 @@
 //! A hash: a table of fields, and a tree of the fields that expire, in the order of their times.
 //!
-//! A stored value begins with its expiry, or 0. Each command removes some expired fields and does not see the others. If all fields
-//! expire, the header expires with the last one, so the key goes without any command. In a quorum bucket, each field
-//! expires with its own cell instead.
+//! A stored value begins with its expiry, or 0. Each command removes some expired fields and does not see the others, and the leader
+//! of the shard opens the hash when a field is due. If all fields expire, the header expires with the last one. In a quorum bucket,
+//! each field expires with its own cell instead.
 //!
 //! Invariant: a command that misses an expired field also changes the key, so the log holds that time.
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::Operand::{Number, Text};
-use slipring_service::keyspace::{Header, Intent, Keyspace};
+use slipring_service::keyspace::{Header, Home, Intent, Keyspace};
 
 use crate::encoding::{fields, join_number, joined, record, split_number};
 use crate::fault::{Done, Fault};
@@ -38,20 +38,30 @@ pub(crate) struct Field {
 
 impl<'k> Hash<'k> {
     pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
+        let mut hash = Self::open_as_stored(keys, key)?;
+        if !keys.merges && hash.has_expiring_fields() {
+            hash.purge()?;
+        }
+        Ok(hash)
+    }
+
+    #[inline(always)]
+    fn open_as_stored(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
         let (pages, mut header) = Pages::open(keys, key, Kind::Hash)?;
         let (tree, ends) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
         let [is_large, own_expiry] = if header.is_empty() { [0, 0] } else { fields(&header)?.0 };
         let expires_at = if pages.exists && !keys.merges { time(own_expiry) } else { pages.expires_at };
-        let mut hash = Self { pages, table: Table { tree, is_large: is_large == 1 }, ends, expires_at };
-        if keys.merges || !hash.has_expiring_fields() {
-            return Ok(hash);
-        }
-        let expired = hash.ends.entries(&hash.pages, 0..hash.expired()?.min(PURGE_FIELDS_MAX))?;
+        Ok(Self { pages, table: Table { tree, is_large: is_large == 1 }, ends, expires_at })
+    }
+
+    /// Removes the first expired fields.
+    fn purge(&mut self) -> Result<(), Error> {
+        let expired = self.ends.entries(&self.pages, 0..self.expired()?.min(PURGE_FIELDS_MAX))?;
         if !expired.is_empty() {
-            expired.iter().try_for_each(|(end, _)| hash.remove(split_number(end).1).map(drop))?;
-            hash.save("hexpired")?;
+            expired.iter().try_for_each(|(end, _)| self.remove(split_number(end).1).map(drop))?;
+            self.save("hexpired")?;
         }
-        Ok(hash)
+        Ok(())
     }
 
     pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
@@ -120,6 +130,7 @@ impl<'k> Hash<'k> {
         if let Some(at) = expires_at {
             self.pages.note_edit("expire", &[("field", Text(name)), ("at_ms", Number(at))]);
             self.ends.put(&mut self.pages, &join_number(at, name), &[])?;
+            self.pages.keys.note_field_expiry(&self.pages.key, at);
         }
         Ok(!was_there)
     }
@@ -204,6 +215,33 @@ pub fn expire_fields(keys: &Keyspace<'_>, key: &Bytes) -> Result<bool, Error> {
         Err(Fault::Refused(_)) => Ok(true),
         Err(Fault::Failed(error)) => Err(error),
     }
+}
+
+/// The earliest expiry among the stored fields, if the key is a hash. It may have passed.
+///
+/// # Errors
+/// The key cannot be read.
+pub fn first_field_expiry(keys: &Keyspace<'_>, key: &Bytes) -> Result<Option<u64>, Error> {
+    match Hash::open_as_stored(keys, key) {
+        Ok(hash) if hash.has_expiring_fields() => {
+            Ok(hash.ends.at(&hash.pages, 0)?.map(|(end, _)| split_number(&end).0))
+        }
+        Ok(_) | Err(Fault::Refused(_)) => Ok(None),
+        Err(Fault::Failed(error)) => Err(error),
+    }
+}
+
+/// Whether [`first_field_expiry`] may find a time in the hash with this stored header. It reads no page.
+#[must_use]
+pub fn may_have_expiring_fields(header: &[u8]) -> bool {
+    let count = || -> Result<usize, Error> {
+        // The format and the number of the next page precede the trees.
+        let ([_, _], trees) = fields(Home::split(Kind::Hash, header).1)?;
+        let mut trees = Bytes::copy_from_slice(trees);
+        Tree::take(&mut trees)?;
+        Ok(Tree::take(&mut trees)?.len())
+    };
+    count() != Ok(0)
 }
 
 /// Sets the expiry of a key of any kind, if it exists. A hash also stores it beside those of its fields.

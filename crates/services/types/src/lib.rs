@@ -35,7 +35,7 @@ pub use call::{Blocked, Client, Effects};
 pub use command::{Command, Find, Group, KeySpec};
 pub use commands::{COMMANDS, Handler, needs_keyspace};
 pub use conversion::{without_pages, write_members};
-pub use hash::expire_fields;
+pub use hash::{expire_fields, first_field_expiry, may_have_expiring_fields};
 pub use indexing::index;
 pub use members::{is_long_member, needs_order, shown_member};
 pub use ordered_map::OrderedMap;

@@ -4,8 +4,8 @@ use slipring_model::Error;
 use slipring_replica::Proposal;
 use slipring_requests::Progress;
 
+use super::field_expiry::{self, ExpiredFields};
 use super::job_runner::JobRunner;
-use super::watched_keys::{self, ExpiredFields};
 use super::{ReplicaContext, conversion};
 use crate::message::{AdminOutcome, AdminTask, is_flushing};
 
@@ -39,7 +39,7 @@ impl JobRunner<'_> {
         let (deleted, next) = match *task {
             AdminTask::Revision | AdminTask::PassTime(_) => (0, None),
             AdminTask::RevisionOf(_) if is_restoring => (0, None),
-            AdminTask::RevisionOf(ref name) => match watched_keys::expire(ctx, proposal, name)? {
+            AdminTask::RevisionOf(ref name) => match field_expiry::expire(proposal, name)? {
                 ExpiredFields::Left => return Ok(Progress::Later),
                 ExpiredFields::None | ExpiredFields::Removed => (0, None),
             },

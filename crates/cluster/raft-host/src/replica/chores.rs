@@ -73,9 +73,10 @@ impl Chores {
             Some(drop_ms) => now_ms.min(drop_ms + DROP_MARGIN_MS),
         };
         let flush_position = self.upkeep.flush_position();
+        self.upkeep.follow_fill(ctx.view.layout.is_being_filled(ctx.bucket.id), *ctx.range().start());
         let removed = self.upkeep.run(ctx.bucket, &ctx.range(), proposal, expired_ms);
-        // A piece without flushed keys has no entry, whose commit would bring the next one.
-        if self.upkeep.flush_position() != flush_position {
+        // A piece without flushed keys or expired fields has no entry, whose commit would bring the next one.
+        if self.upkeep.flush_position() != flush_position || self.upkeep.has_due_fields(expired_ms) {
             ctx.shard.wake_replica();
         }
         if let Err(error) = removed.and(self.expire_new_ttls(ctx, proposal)) {

@@ -1,17 +1,16 @@
 //! A leader keeps its shard within the size limit of the bucket. Eviction is a write of the leader, like expiry.
 //!
-//! `evictor` chooses and removes keys, and `uses` remembers how they were used. This file ties them to the proposals and the ticks.
+//! `evictor` chooses and removes keys, from the sample in `pool`. [`sizes`](crate::sizes) divides the work among the shards.
+//! This file ties them to the proposals and the ticks.
 //!
 //! Invariants: nobody hears of an eviction before its entry is applied. A shard that is unsure of its size counts too little, because
 //! no eviction can be taken back.
 
 mod evictor;
+mod pool;
 #[cfg(test)]
 mod tests;
-mod uses;
 
-use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,9 +26,8 @@ use super::ledger::Ledger;
 use super::recount::Recount;
 use super::{Replica, ReplicaContext};
 use crate::message::{Body, ShardSize};
-use crate::sizes::limit_of;
+use crate::sizes::{ONE_ORDER_LEVEL, SizeReport, limit_of};
 use evictor::{Evictor, Fill};
-pub(super) use uses::Uses;
 
 /// A leader repeats an unchanged size after this time, for nodes that have missed it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,8 +37,8 @@ const BACKLOG_TICKS: u32 = 3;
 /// The state of a leader whose bucket has a limit.
 pub(super) struct Limiter {
     evictor: Evictor,
-    /// The last size that it has sent to the other nodes.
-    reported: Option<(ShardSize, Moment)>,
+    /// The last report that it has sent to the other nodes.
+    reported: Option<(SizeReport, Moment)>,
     /// Whether the size may have changed since then.
     has_news: bool,
     /// The last ticks in a row at which it may have had a backlog of garbage.
@@ -50,21 +48,6 @@ pub(super) struct Limiter {
 }
 
 impl Chores {
-    /// Lets a proposal note the keys that its requests use, if eviction goes by that.
-    #[inline]
-    pub(super) fn track_uses(
-        &mut self,
-        ctx: &ReplicaContext<'_>,
-        proposal: &mut Proposal<'_>,
-    ) -> Option<SizeLimit> {
-        let limit = self.follow_limit(ctx)?;
-        let evictor = &self.limiter.as_ref()?.evictor;
-        if evictor.needs_uses() {
-            proposal.track_uses();
-        }
-        Some(limit)
-    }
-
     /// Prepares a proposal of writes for the limit, after its upkeep and before its requests. It builds on a shard of `bytes`.
     pub(super) fn enforce_limit(
         &mut self,
@@ -74,7 +57,7 @@ impl Chores {
         bytes: u64,
         applied_revision: u64,
     ) {
-        let Some(limit) = self.track_uses(ctx, proposal) else { return };
+        let Some(limit) = self.follow_limit(ctx) else { return };
         let bytes = self.bytes_under_limit(bytes, ledger);
         let Some(Limiter { evictor, .. }) = &mut self.limiter else { return };
         // A conversion that is about to switch would not copy the deletions any more, and its barrier must not wait.
@@ -85,12 +68,8 @@ impl Chores {
         if self.upkeep.hurry_search() {
             ctx.shard.wake_replica();
         }
-        let fill = Fill {
-            bytes,
-            applied_revision,
-            max_bytes: limit.max_bytes.map_or(u64::MAX, NonZeroU64::get),
-            share: ctx.shard.host.sizes.share(&ctx.view.layout, ctx.shard.id, limit),
-        };
+        let limit = ctx.shard.host.sizes.shared_limit(&ctx.view.layout, ctx.shard.id, limit);
+        let fill = Fill { bytes, applied_revision, limit: &limit };
         if let Err(error) = evictor.run(proposal, &mut self.upkeep, fill) {
             warn_limited!(bucket = %ctx.bucket.name, %error, "keys could not be evicted");
         }
@@ -98,7 +77,7 @@ impl Chores {
 }
 
 impl Replica {
-    /// Tells the other shards under the same limit the size of this one. Call it at each tick.
+    /// Tells the other shards under the same limit the size and the bands of this one. Call it at each tick.
     pub(super) fn report_size(&mut self, ctx: &ReplicaContext<'_>) {
         let host = &ctx.shard.host;
         let bytes = self.raft.applied().1.bytes;
@@ -122,22 +101,32 @@ impl Replica {
         limiter.backlog_ticks =
             if leader.chores.upkeep.may_have_backlog() { limiter.backlog_ticks.saturating_add(1) } else { 0 };
         limiter.has_news = is_pending || limiter.backlog_ticks > 0;
-        let bytes = match limiter.backlog_ticks {
-            0 => bytes,
+        limiter.evictor.tick();
+        let is_stuck = limiter.evictor.is_stuck();
+        let report = match limiter.backlog_ticks {
+            0 => limiter.evictor.report(bytes),
             // Most backlogs are gone in a moment, and the last report serves until then.
             1..BACKLOG_TICKS => return,
             // All of it may be garbage, for which no other shard may evict. This one does not grow while its upkeep is behind.
-            _ => 0,
+            _ => SizeReport { size: ShardSize { bytes: 0, is_stuck }, bands: None },
         };
-        let size = ShardSize { bytes, is_stuck: limiter.evictor.is_stuck() };
         let now = ctx.local.now();
-        host.sizes.note(ctx.shard.id, size);
-        if limiter.reported.is_some_and(|(last, at)| last == size && now.since(at) < REPORT_INTERVAL) {
+        host.sizes.note(ctx.shard.id, report.clone());
+        if limiter
+            .reported
+            .as_ref()
+            .is_some_and(|(last, at)| *last == report && now.since(*at) < REPORT_INTERVAL)
+        {
             return;
         }
-        limiter.reported = Some((size, now));
+        let message = if ctx.view.layout.has_used(ONE_ORDER_LEVEL) {
+            Body::RankedSize(report.size, report.bands.as_deref().map(<[_]>::to_vec))
+        } else {
+            Body::Size(report.size)
+        };
+        limiter.reported = Some((report, now));
         for node in ctx.view.layout.nodes().keys().filter(|node| **node != ctx.local.me) {
-            ctx.send(*node, &Body::Size(size));
+            ctx.send(*node, &message);
         }
     }
 }
@@ -150,7 +139,7 @@ impl Chores {
         if self.limiter.as_ref().map(|limiter| limiter.evictor.policy()) != policy {
             self.upkeep.hold_for_eviction(false);
             self.limiter = policy.map(|policy| Limiter {
-                evictor: Evictor::new(policy, ctx.range(), ctx.shard.id.of),
+                evictor: Evictor::new(policy, ctx.bucket, ctx.shard.id),
                 reported: None,
                 has_news: true,
                 backlog_ticks: 0,
@@ -166,24 +155,11 @@ impl Chores {
         self.recount.as_ref().map_or(bytes, Recount::bytes).saturating_sub(ledger.exempt_bytes())
     }
 
-    /// Takes the uses of a shard that has split.
-    pub(super) fn hand_off_uses(&mut self) -> Option<Arc<Uses>> {
-        Some(self.limiter.take()?.evictor.uses.bequeath())
-    }
-
-    /// Lets the first leader of a half know the keys that were in use before the split.
-    pub(super) fn inherit_uses(&mut self, ctx: &ReplicaContext<'_>, uses: Arc<Uses>) {
-        self.follow_limit(ctx);
-        if let Some(limiter) = &mut self.limiter {
-            limiter.evictor.uses.inherit(uses);
-        }
-    }
-
-    /// Notes the uses and the changes of a finished proposal, whether or not it becomes an entry. Returns whether the next
+    /// Notes the changes of a finished proposal, whether or not it becomes an entry. Returns whether the next
     /// proposal must wait until all entries are applied.
-    pub(super) fn note_for_limit(&mut self, proposed: &Proposed, now_ms: u64) -> bool {
+    pub(super) fn note_for_limit(&mut self, proposed: &Proposed) -> bool {
         let Some(limiter) = &mut self.limiter else { return false };
-        limiter.evictor.note(proposed, &mut self.upkeep, now_ms);
+        limiter.evictor.note(proposed, &mut self.upkeep);
         limiter.has_news |= !proposed.changes.is_empty();
         let has_flushed = proposed.flushed_until > limiter.flushed_until;
         limiter.flushed_until = limiter.flushed_until.max(proposed.flushed_until);
@@ -195,18 +171,14 @@ impl Chores {
         has_garbage
     }
 
-    /// Notes the keys that reads have used.
-    pub(super) fn note_reads(&mut self, keys: &[slipring_model::Position], now_ms: u64) {
-        if let Some(limiter) = &mut self.limiter {
-            limiter.evictor.note_uses(keys, now_ms);
-        }
-    }
-
     /// Whether the leader needs a tick to report its size.
     pub(super) fn has_size_to_report(&self, ctx: &ReplicaContext<'_>) -> bool {
         match &self.limiter {
             Some(Limiter { evictor, reported, has_news, .. }) => {
-                *has_news || reported.is_none_or(|(size, _)| size.is_stuck != evictor.is_stuck())
+                let is_outdated = |(last, _): &(SizeReport, Moment)| {
+                    last.size.is_stuck != evictor.is_stuck() || last.bands.as_deref() != evictor.bands()
+                };
+                *has_news || reported.as_ref().is_none_or(is_outdated)
             }
             None => limit_of(&ctx.view.layout, ctx.shard.id.bucket).is_some(),
         }

@@ -60,7 +60,7 @@ pub(super) struct Sequel {
     pub(super) expired: Vec<Bytes>,
     /// The keys that it evicts.
     pub(super) evicted: Vec<Bytes>,
-    /// The events of the expired fields that it removes for watched keys.
+    /// The events of the expired fields that it removes without a command.
     pub(super) events: Vec<KeyEvent>,
     /// The keys whose cells it makes dead. A sweep judges by the stored headers, so it would find none before.
     pub(super) cleared: Vec<Position>,

@@ -126,9 +126,6 @@ impl Replica {
             waiters: Waiters::new(shard.host.requests().clients.budget.waiters().clone()),
             ticks: 0,
         });
-        if let Some((leader, uses)) = self.leader.as_mut().zip(self.inherited_uses.take()) {
-            leader.chores.inherit_uses(ctx, uses);
-        }
         let commit = self.raft.commit();
         shard.follow(LeaderId { node: me, term }, commit);
         for node in ctx.view.layout.nodes().keys().filter(|node| **node != me) {
@@ -222,7 +219,9 @@ impl Leader {
             return None;
         }
         let to_sum = if self.has_compared_all { u32::MAX } else { self.ticks_to_sum(ctx).saturating_sub(1) };
-        let time_ms = ctx.bucket.next_expiry_ms(&ctx.range()).saturating_sub(EXPIRY_MARGIN_MS);
+        let expiry_ms =
+            ctx.bucket.next_expiry_ms(&ctx.range()).min(self.chores.upkeep.next_field_expiry_ms());
+        let time_ms = expiry_ms.saturating_sub(EXPIRY_MARGIN_MS);
         Some(Alarm { ticks: to_sum.min(SLEEP_TICKS_MAX), time_ms })
     }
 

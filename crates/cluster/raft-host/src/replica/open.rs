@@ -102,7 +102,6 @@ impl Replica {
             heard_time: None,
             inheritance: None,
             applied_deletions: None,
-            inherited_uses: None,
             failure: None,
         };
         match store.split(disk)? {

@@ -4,8 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use slipring_model::{Error, ErrorKind, planted};
+use slipring_model::{Error, ErrorKind, Position, planted, record_name};
 use slipring_replica::Proposal;
+use slipring_replica::fetched::Found;
 use slipring_replica::locks::Locks;
 use slipring_requests::Progress;
 use slipring_ring::SplitStage;
@@ -17,6 +18,7 @@ use super::admin_tasks::check_not_restoring;
 use super::job_runner::JobRunner;
 use super::ledger::{Ledger, Stage, targets_of};
 use crate::load::Counted;
+use crate::sizes::ONE_ORDER_LEVEL;
 use crate::step::{Action, Reading, Step, StepAnswer};
 
 /// When a step gets its answer.
@@ -78,6 +80,10 @@ impl JobRunner<'_> {
                 let Some(found) = proposal.answer(wanted, &judged, &ctx.range())? else {
                     return Ok(Stepped::Later);
                 };
+                // From that version on, the coordinator tells which keys its commands have used.
+                if !ctx.view.layout.has_used(ONE_ORDER_LEVEL) {
+                    note_uses(ctx, &found, proposal.now_ms());
+                }
                 ctx.shard.load.add(Counted::Joined, usize::from(*is_first));
                 let clock =
                     Reading { now_ms: proposal.now_ms(), lag_ms: ctx.shard.lag_ms.load(Ordering::Relaxed) };
@@ -162,6 +168,17 @@ impl JobRunner<'_> {
         // The locked records and the ledger may come from entries in flight.
         proposal.see_all();
         Ok(Stepped::Confirmed(answer))
+    }
+}
+
+/// Counts each key among the answers as used.
+fn note_uses(ctx: &ReplicaContext<'_>, answers: &[Found], now_ms: u64) {
+    for answer in answers {
+        if let Found::Record(name, Some(_)) = answer
+            && record_name::is_key(name)
+        {
+            ctx.bucket.uses.note(Position::of(name), now_ms, false);
+        }
     }
 }
 

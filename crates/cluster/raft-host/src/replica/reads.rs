@@ -97,7 +97,6 @@ impl Leader {
         let totals = log.raft.applied().1;
         let context = self.time.context(ctx, began, totals, true);
         let mut reads = self.in_flight.begin_reads(ctx, totals.revision, context);
-        self.chores.track_uses(ctx, &mut reads);
 
         let flush_position = self.chores.upkeep.flush_position();
         let runner =
@@ -105,12 +104,9 @@ impl Leader {
         let result =
             run(&runner, &mut reads, &mut JobBatch::new(jobs, &mut self.ledger, began, context.now_ms));
 
-        let used = reads.finish_reads();
+        reads.finish_reads();
         drop(reads);
         self.in_flight.end_reads(log.page_cache_bytes);
-        if let Some(used) = used {
-            self.chores.note_reads(&used, context.now_ms);
-        }
         result
     }
 }

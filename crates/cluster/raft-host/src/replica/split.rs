@@ -8,12 +8,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use slipring_model::Position;
 use slipring_raft::{Base, Body, Control, Entry, EntryId, Notes, Totals, Vote};
 use slipring_tasks::warn_limited;
 
-use super::eviction::Uses;
 use super::leader::Leader;
 use super::own_log::OwnLog;
 use super::propose::Basis;
@@ -36,8 +34,6 @@ pub(crate) struct Inheritance {
     detached: BTreeSet<Bytes>,
     heard_time: Option<HeardTime>,
     deletions: Option<RecentDeletions>,
-    /// Each half takes its own, because this inheritance stays as long as the halves.
-    uses: Mutex<Vec<Arc<Uses>>>,
     /// Whether this replica has proposed the split, so that it leads both halves.
     is_author: bool,
 }
@@ -137,10 +133,7 @@ impl Replica {
     }
 
     pub(super) fn bequeath(&mut self, split: Split, is_author: bool) {
-        let uses =
-            self.leader.as_mut().filter(|_| is_author).and_then(|leader| leader.chores.hand_off_uses());
         self.inheritance = Some(Arc::new(Inheritance {
-            uses: Mutex::new(uses.map_or_else(Vec::new, |uses| vec![uses; 2])),
             generation: self.raft.me().generation,
             settled_tails: self.settled_tails_at(split.base.id.index),
             split,
@@ -158,7 +151,6 @@ impl Replica {
     pub(super) fn take_over(&mut self, ctx: &ReplicaContext<'_>, inheritance: &Inheritance) {
         self.heard_time = inheritance.heard_time;
         self.applied_deletions.clone_from(&inheritance.deletions);
-        self.inherited_uses = inheritance.uses.lock().pop();
         if inheritance.is_author && self.raft.is_voter() {
             self.aim(ctx);
             self.raft.inherit_lead(&mut self.effects);

@@ -1,4 +1,4 @@
-//! A leader's removal of expired and flushed keys, dead cells and detached pages, and the backpressure that lets it keep pace with the writes.
+//! A leader's removal of expired and flushed keys, expired fields, dead cells and detached pages, and the backpressure that lets it keep pace with the writes.
 //!
 //! Work counts in units: one for each record, and one for each KiB. While garbage waits, each write adds to a debt, and each removal
 //! repays it. Writes wait while the debt is high. So they wait in proportion to their own size, however large the backlog is.
@@ -10,8 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Error, Position, limits};
+use slipring_model::{Error, Position, limits, record_name};
 use slipring_replica::{Proposal, Proposed, ShardState, changes};
+use slipring_service::Kind;
+use slipring_service::keyspace::ShardRecord;
+
+use super::field_expiry::FieldExpiries;
 
 const UNIT_BYTES: u64 = 1024;
 /// A record may need two changes to disappear: its expiry, and its sweep.
@@ -31,16 +35,21 @@ const DENSE_UNITS: u64 = PAGE_UNITS / 8;
 
 #[derive(Default)]
 pub(super) struct Upkeep {
+    fields: FieldExpiries,
+    /// Whether a restore or a conversion fills the bucket, so that a hash may lack its pages.
+    is_being_filled: bool,
     /// The keys that may have dead cells, by their first position.
     sweeps: BTreeMap<Position, Sweep>,
     /// The names of detached nodes.
     detached: BTreeSet<Bytes>,
     /// The next position of the patrol, which looks for garbage that this leader has no note of. It ends at a clean page.
     patrol: Option<Position>,
-    /// The next position of a new leader's search for unfinished sweeps and abandoned copies. It reads no pages, so it is far quicker than a patrol.
+    /// The next position of a new leader's search for unfinished sweeps, abandoned copies and expiring fields. It reads few pages, so it is far quicker than a patrol.
     search: Option<Position>,
     /// Whether that search goes on, or has ended only with the last run. The next run begins to sweep what it has found.
     is_searching: bool,
+    /// Whether the search is a later one, which looks only for expiring fields.
+    is_search_repeated: bool,
     /// Whether eviction waits for that search.
     is_search_hurried: bool,
     /// The revision of a flush mark, and the position from which its keys are left.
@@ -89,7 +98,30 @@ impl Upkeep {
 
     /// Whether only the next expiry will bring work.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_due() && self.sweeps.is_empty() && self.detached.is_empty() && self.patrol.is_none()
+        let has_scan = self.patrol.is_some() || self.search.is_some();
+        !self.is_due() && self.sweeps.is_empty() && self.detached.is_empty() && !has_scan
+    }
+
+    /// No field of a hash expires before this Unix millisecond.
+    pub(super) fn next_field_expiry_ms(&self) -> u64 {
+        if self.is_being_filled { u64::MAX } else { self.fields.next_due_ms() }
+    }
+
+    /// Whether the last run has left hashes that were due.
+    pub(super) fn has_due_fields(&self, expired_ms: u64) -> bool {
+        expired_ms > 0 && !self.is_being_filled && self.fields.is_behind(expired_ms)
+    }
+
+    /// Notes whether the bucket is being filled. No command has written those keys, so a search follows from the shard's start.
+    pub(super) fn follow_fill(&mut self, is_being_filled: bool, start: Position) {
+        if std::mem::replace(&mut self.is_being_filled, is_being_filled) && !is_being_filled {
+            self.search_again(start);
+        }
+    }
+
+    fn search_again(&mut self, start: Position) {
+        self.is_search_repeated |= self.search.is_none();
+        self.search = Some(start);
     }
 
     /// Whether writes must wait for a later proposal.
@@ -137,6 +169,9 @@ impl Upkeep {
     /// Notes the changes of the next entry.
     pub(super) fn note(&mut self, proposed: &Proposed) {
         self.plan_freeing(proposed.detached.iter().cloned());
+        for (name, at_ms) in &proposed.field_expiries {
+            self.fields.note(name, *at_ms);
+        }
         if self.is_behind || !self.sweeps.is_empty() || !proposed.cleared.is_empty() {
             let values = changes::each(&proposed.changes).filter(changes::Changed::has_value);
             let records = values.filter_map(|change| change.record);
@@ -158,17 +193,18 @@ impl Upkeep {
     ) -> Result<(), Error> {
         let meter = Meter::start(proposal);
         self.is_behind = false;
-        self.is_searching = self.search.is_some();
+        self.is_searching = self.search.is_some() && !self.is_search_repeated;
         let expired = self.expire(bucket, shard, proposal, expired_ms);
         let flushed = self.continue_flush(bucket, shard, proposal);
         let swept = self.search(bucket, shard, proposal).and(self.sweep(proposal));
         let patrolled = self.patrol(shard, proposal);
         self.plan_freeing(proposal.take_detached());
         let freed = self.free_detached(proposal);
+        let purged = self.expire_fields(shard, proposal, expired_ms);
         let removed = meter.removed_units(proposal);
         self.debt = if self.is_behind { self.debt.saturating_sub(removed) } else { 0 };
         self.is_due = self.is_behind || removed > 0;
-        expired.and(flushed).and(swept).and(patrolled).and(freed)
+        expired.and(flushed).and(swept).and(patrolled).and(freed).and(purged)
     }
 
     fn expire(
@@ -187,6 +223,24 @@ impl Upkeep {
             proposal.expire(&name)?;
         }
         self.is_behind |= proposal.revision() - before >= PAGE_UNITS / 2;
+        Ok(())
+    }
+
+    /// It changes pages as a command does, so it must follow the removals that read the stored ones.
+    fn expire_fields(
+        &mut self,
+        shard: &RangeInclusive<Position>,
+        proposal: &mut Proposal<'_>,
+        expired_ms: u64,
+    ) -> Result<(), Error> {
+        if expired_ms == 0 || self.is_being_filled {
+            return Ok(());
+        }
+        self.fields.expire_due(proposal, expired_ms)?;
+        self.is_behind |= self.fields.is_behind(expired_ms);
+        if self.search.is_none() && self.fields.take_need_for_search(expired_ms) {
+            self.search_again(*shard.start());
+        }
         Ok(())
     }
 
@@ -223,10 +277,23 @@ impl Upkeep {
         let pieces = if self.is_search_hurried { HURRIED_PIECES } else { 1 };
         for _ in 0..pieces {
             let Some(from) = self.search.take() else { break };
-            let (deleted, rest) =
-                bucket.tombstones(from..=*shard.end(), |object| proposal.doubt_object(object))?;
+            let mut hashes = Vec::new();
+            let (deleted, rest) = bucket.tombstones(from..=*shard.end(), |name, record| {
+                if record_name::is_of_object(name) {
+                    proposal.doubt_object(name);
+                } else if let Some(ShardRecord { kind: Kind::Hash, value, .. }) =
+                    record.and_then(ShardRecord::decode)
+                    && slipring_types::may_have_expiring_fields(value)
+                {
+                    hashes.push(Bytes::copy_from_slice(name));
+                }
+            })?;
             self.plan_sweeps(&deleted);
             self.search = rest;
+            if !self.is_being_filled && !hashes.is_empty() {
+                // Each of them may need a page from the disk, so they are enough for one proposal.
+                return hashes.iter().try_for_each(|name| self.fields.look_up(proposal, name));
+            }
         }
         Ok(())
     }

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, planted, record_name};
+use slipring_model::{Error, ErrorKind, planted};
 use slipring_raft::Body;
 use slipring_replica::{Proposal, changes};
 use slipring_requests::Progress;
-use slipring_service::Kind;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::field_expiry::{ExpiredFields, expire};
 use super::job_runner::JobRunner;
 use super::{Replica, ReplicaContext};
 
@@ -41,15 +41,6 @@ struct Deletion {
 
 /// The fingerprints of watched keys without a record, each with its watched revision.
 type AbsentKeys = BTreeMap<u64, u64>;
-
-/// The expired fields of a hash, after an attempt to remove them.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ExpiredFields {
-    None,
-    Removed,
-    /// Some need a later proposal that takes changes.
-    Left,
-}
 
 impl RecentDeletions {
     /// Begins after a revision, in a bucket with so many shards.
@@ -135,7 +126,7 @@ impl JobRunner<'_> {
                 }
                 Some(changed) if changed > *revision => return Err(has_changed()),
                 // The next proposal finds the removal of a field as an earlier change.
-                Some(_) if expire(ctx, proposal, name)? != ExpiredFields::None => return Ok(Progress::Later),
+                Some(_) if expire(proposal, name)? != ExpiredFields::None => return Ok(Progress::Later),
                 Some(_) => {}
                 None => {
                     let earliest = absent.entry(fingerprint(name)).or_insert(*revision);
@@ -187,34 +178,6 @@ impl JobRunner<'_> {
             search()
         }
     }
-}
-
-/// Removes a key that has expired, or its expired fields. A field has no record, so its expiry has no revision until then.
-pub(super) fn expire(
-    ctx: &ReplicaContext<'_>,
-    proposal: &mut Proposal<'_>,
-    name: &Bytes,
-) -> Result<ExpiredFields, Error> {
-    if proposal.kind(name)? != Kind::Hash {
-        return Ok(ExpiredFields::None);
-    }
-    let key = Bytes::copy_from_slice(&record_name::key_of(name));
-    let wants_events = ctx.view.layout.key_events().are_on();
-    let mut is_complete = true;
-    let mut outcome = proposal.run_on_demand(ctx.range(), wants_events, &|| Ok(()), |keys| {
-        is_complete = slipring_types::expire_fields(keys, &key)?;
-        Ok(())
-    })?;
-    if outcome.changes.is_empty() {
-        return Ok(ExpiredFields::None);
-    }
-    // A full disk must accept the removal.
-    outcome.produces = false;
-    if !proposal.take(&mut outcome)? {
-        return Ok(ExpiredFields::Left);
-    }
-    proposal.note_events(outcome.events);
-    Ok(if is_complete { ExpiredFields::Removed } else { ExpiredFields::Left })
 }
 
 /// The deletions and expiries of keys among changes that end at a revision.

@@ -18,7 +18,7 @@ impl Shards {
     pub(super) async fn run_timer(self: Arc<Self>) {
         let local = &self.host.local;
         let mut has_jobs = false;
-        for ticks in (0..RECOVERY_TICKS).rev().cycle() {
+        for (ticks, all_ticks) in (0..RECOVERY_TICKS).rev().cycle().zip(1..) {
             if self.buckets.load().is_empty() {
                 self.has_any.notified().await;
             }
@@ -54,6 +54,7 @@ impl Shards {
                     transactions::tick(all);
                 }
             }
+            self.uses.tick(&self.host, &view, all_ticks);
             if ticks == 0 {
                 self.advance_splits(&view);
             }

@@ -9,6 +9,7 @@ pub mod locks;
 pub(super) mod proposal;
 pub(super) mod splices;
 pub(super) mod torn;
+pub(super) mod uses;
 
 use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
@@ -24,12 +25,15 @@ use super::records::scan::{PieceSize, ShardPage};
 use super::write_set::Effect;
 use super::{RecordStore, Refusal};
 use crate::failure::stored;
+use uses::KeyUses;
 
 /// This node's copies of the shards of a strong bucket. It dereferences to its record store.
 ///
 /// The state of a leader, such as its locks, belongs to the replica of each shard.
 pub struct ShardState {
     records: Arc<RecordStore>,
+    /// When and how often its keys were used.
+    pub uses: Arc<KeyUses>,
 }
 
 impl Deref for ShardState {
@@ -43,7 +47,7 @@ impl Deref for ShardState {
 
 impl ShardState {
     pub(super) fn new(records: Arc<RecordStore>) -> Self {
-        Self { records }
+        Self { records, uses: Arc::default() }
     }
 
     /// The first records of a range. Records on one position stay on one page.
@@ -111,19 +115,19 @@ impl ShardState {
     }
 
     /// The positions of the deleted keys and objects among the first headers of a range, and the position of the rest. Also visits
-    /// the names of all objects there.
+    /// the name and the record of each header there. A large record is passed as empty.
     ///
     /// # Errors
     /// The engine cannot be read.
     pub fn tombstones(
         &self,
         range: RangeInclusive<Position>,
-        mut visit_object: impl FnMut(&[u8]),
+        mut visit_header: impl FnMut(&[u8], Option<&[u8]>),
     ) -> Result<(Vec<Position>, Option<Position>), Error> {
         let mut found = Vec::new();
         let rest = self.skim_keys(range, PieceSize::USUAL, |position, name, record| {
-            if record_name::is_of_object(name) && !record_name::is_cell(name) {
-                visit_object(name);
+            if !record_name::is_cell(name) {
+                visit_header(name, record);
             }
             let unusual = record.filter(|record| ShardRecord::decode(record).is_none());
             found.extend(

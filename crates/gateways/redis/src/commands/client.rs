@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::row::{Row, family, row};
 use super::{SYNTAX, argument, help_row, number, shown, too_many, tracking, word};
+use crate::executor::message::SIZE_LIMIT_FLAGS_LEVEL;
 use crate::reply::error_text;
 use crate::server::clients::{Client, SHORT_NAME_BYTES};
 use crate::server::pause::Span;
@@ -76,8 +77,11 @@ const CLIENT: &[Row] = &[
         "no-touch",
         "(ON | OFF)",
         PLAIN,
-        Now(switch),
-        ("7.2.0", "Is accepted, but every read counts as a use of its key."),
+        Now(no_touch),
+        (
+            "7.2.0",
+            "Keeps the commands of the connection from counting as uses of their keys. A quorum bucket ignores it.",
+        ),
     ),
     row(
         "pause",
@@ -398,6 +402,15 @@ fn switch(session: &mut Session, command: &Command) {
         "on" | "off" => session.writer.ok(),
         _ => session.writer.error(SYNTAX),
     }
+}
+
+fn no_touch(session: &mut Session, command: &Command) {
+    match word(command, 2).as_str() {
+        "on" => session.choices.is_no_touch = session.node.layout().has_used(SIZE_LIMIT_FLAGS_LEVEL),
+        "off" => session.choices.is_no_touch = false,
+        _ => return session.writer.error(SYNTAX),
+    }
+    session.writer.ok();
 }
 
 fn reply(session: &mut Session, command: &Command) {

@@ -12,7 +12,7 @@ use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row, word};
 use crate::executor::batch::CallKind;
 use crate::executor::keyless::Context;
-use crate::executor::message::{Script, ScriptNode, Task};
+use crate::executor::message::{SIZE_LIMIT_FLAGS_LEVEL, Script, ScriptNode, Task};
 use crate::lua::Flags as ScriptFlags;
 use crate::server::peers::{self, Question};
 use crate::server::running::Kill;
@@ -134,6 +134,8 @@ pub(super) fn run(
     command: &mut Command,
     found: Result<(Script, Option<ScriptFlags>), String>,
 ) {
+    let allows_oom = matches!(found, Ok((_, Some(flags))) if flags.allow_oom)
+        && session.node.layout().has_used(SIZE_LIMIT_FLAGS_LEVEL);
     let found = found.and_then(|(script, flags)| match flags {
         Some(flags) if spec.has(READONLY) && !flags.no_writes => {
             Err("ERR Can not execute a script with write flag using *_ro command.".to_owned())
@@ -149,6 +151,8 @@ pub(super) fn run(
         is_observed: session.observes_scripts(),
         reports_effects: session.has_noloop() && !is_read,
         may_flush: session.database.may_flush() && permissions.is_none() && session.rules.reaches_all_keys,
+        is_no_touch: session.choices.is_no_touch,
+        allows_oom,
         write_acks: session.write_acks(),
         database: session.database.number(),
         is_cluster: session.is_cluster(),

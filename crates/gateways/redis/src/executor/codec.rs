@@ -1,7 +1,7 @@
 //! The encoding of batches and their replies between nodes. A command travels with its name, which all releases know.
 //!
-//! A batch has its requests first, and then a trailer with further fields of each. A second trailer has rare fields, and is left out
-//! if no request needs it.
+//! A batch has its requests first, and then a trailer with further fields of each. Two more trailers have rare fields, and are left out
+//! from the end if no request needs them. The third one needs protocol version 15.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -35,15 +35,34 @@ pub(super) fn encode_batch(batch: &Batch, out: &mut Vec<u8>) {
             put(&(is_reported, redelivers), out);
         }
     }
-    if !tasks.clone().any(needs_second_trailer) {
+    let has_third_trailer = tasks.clone().any(needs_third_trailer);
+    if !has_third_trailer && !tasks.clone().any(needs_second_trailer) {
         return;
     }
-    for task in tasks {
+    for task in tasks.clone() {
         if let Task::Script(script) = task {
             put(&script.reports_effects, out);
         } else if let Task::Command { reports_effects, exempt_lists, .. } = task {
             put(&(reports_effects, exempt_lists), out);
         }
+    }
+    if !has_third_trailer {
+        return;
+    }
+    for task in tasks {
+        if let Task::Script(script) = task {
+            put(&(script.is_no_touch, script.allows_oom), out);
+        } else if let Task::Command { is_no_touch, .. } = task {
+            put(is_no_touch, out);
+        }
+    }
+}
+
+fn needs_third_trailer(task: &Task) -> bool {
+    match task {
+        Task::Script(script) => script.is_no_touch || script.allows_oom,
+        Task::Command { is_no_touch, .. } => *is_no_touch,
+        _ => false,
     }
 }
 
@@ -107,6 +126,16 @@ pub(super) fn decode_batch(bytes: &Bytes, node: Option<&ScriptNode>) -> Result<B
             Task::Command { reports_effects, exempt_lists, .. } => {
                 (*reports_effects, *exempt_lists) = take(&mut rest)?;
             }
+            _ => {}
+        }
+    }
+    for call in batch.calls_mut() {
+        if rest.is_empty() {
+            break;
+        }
+        match own_task(call) {
+            Task::Script(script) => (script.is_no_touch, script.allows_oom) = take(&mut rest)?,
+            Task::Command { is_no_touch, .. } => *is_no_touch = take(&mut rest)?,
             _ => {}
         }
     }
@@ -198,7 +227,7 @@ fn malformed() -> Error {
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::{Lookups, ScriptCall};
+    use super::super::message::{Lookups, Script, ScriptCall};
     use super::*;
 
     /// `SET "" v` in RESP3, and `GET k`, in protocol version 14.
@@ -228,6 +257,25 @@ mod tests {
         encode_batch(&batch, &mut again);
         assert_eq!(again, TWO_COMMANDS);
         assert!(decode_batch(&message.slice(..12), None).is_err());
+    }
+
+    #[test]
+    fn flags_for_size_limits_travel_behind_the_older_trailers() {
+        let encoded = |allows_oom| {
+            let script = Task::Script(Script { allows_oom, ..Script::default() });
+            let mut batch = OpenBatch::default();
+            batch.push(CallKind::default(), ["get", "k"].map(Bytes::from).into_iter());
+            batch.push(CallKind::of(script, false), std::iter::empty());
+            let mut message = Vec::new();
+            encode_batch(&batch.close(), &mut message);
+            Bytes::from(message)
+        };
+        assert!(encoded(true).starts_with(&encoded(false)));
+        for allows_oom in [false, true] {
+            let batch = decode_batch(&encoded(allows_oom), None).unwrap();
+            let Task::Script(script) = batch.requests().last().unwrap().task else { panic!("a script") };
+            assert_eq!((script.allows_oom, script.is_no_touch), (allows_oom, false));
+        }
     }
 
     #[test]

@@ -134,6 +134,8 @@ impl Host<'_> {
                     is_resp3: sink.is_resp3,
                     is_limited: caller.is_some_and(|caller| !caller.reads_all(OWN_BUCKET)),
                     is_visible: Some(&|key| caller.is_none_or(|caller| caller.sees(OWN_BUCKET, key))),
+                    is_no_touch: self.script.is_no_touch,
+                    allows_oom: self.script.allows_oom,
                     ..Client::default()
                 };
                 let is_local = |options: &CopyOptions| options.stays_in(self.script.database);

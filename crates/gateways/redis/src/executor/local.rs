@@ -69,6 +69,7 @@ pub async fn run_command(
             is_retry,
             is_limited: false,
             is_reported: false,
+            is_no_touch: false,
         };
         let batch = Batch::of(CallKind::of(task, spec.has(READONLY)), &words);
         // The node would also demand the permissions of `GET` or `SET`.

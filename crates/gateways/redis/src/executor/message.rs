@@ -12,6 +12,9 @@ use super::script_time::ScriptTime;
 use crate::server::running::{KillSwitch, Owner};
 use crate::spec::catalogue::Catalogue;
 
+/// The protocol version from which leaders know `is_no_touch` and `allows_oom`.
+pub(crate) const SIZE_LIMIT_FLAGS_LEVEL: u8 = 15;
+
 /// A step of `MOVE` or `COPY` between databases.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Step {
@@ -44,6 +47,9 @@ pub(crate) enum Task {
         /// Whether the response needs the effects on its keys.
         #[serde(skip)]
         reports_effects: bool,
+        /// Whether its client has asked for `NO-TOUCH`.
+        #[serde(skip)]
+        is_no_touch: bool,
     },
     Script(Script),
     /// The reply is the payload with all libraries of the bucket, unless they have this version.
@@ -75,6 +81,12 @@ pub(crate) struct Script {
     /// Whether the response needs the effects on its declared keys.
     #[serde(skip)]
     pub(crate) reports_effects: bool,
+    /// Whether its client has asked for `NO-TOUCH`.
+    #[serde(skip)]
+    pub(crate) is_no_touch: bool,
+    /// Whether it has the flag `allow-oom`.
+    #[serde(skip)]
+    pub(crate) allows_oom: bool,
     /// Whether it may call `FLUSHDB` and `FLUSHALL`: it reaches all keys of the bucket, and its user may delete them.
     #[serde(skip)]
     pub(crate) may_flush: bool,
@@ -195,6 +207,7 @@ impl Task {
         redelivers: false,
         exempt_lists: Vec::new(),
         reports_effects: false,
+        is_no_touch: false,
     };
 }
 

@@ -7,8 +7,8 @@ use slipring_service::keyspace::Keyspace;
 use slipring_types::{Client, Effects, Handler};
 
 use super::keyless::Keyless;
-use crate::spec::Spec;
 use crate::spec::catalogue::Catalogue;
+use crate::spec::{KeyAccess, Spec};
 
 pub(super) struct Table {
     pub(super) catalogue: &'static Catalogue,
@@ -75,7 +75,13 @@ impl OnKeys {
         if keys.merges && self.spec.is_of_lists() {
             return Err(slipring_types::needs_order());
         }
-        keys.set_consuming(self.spec.consumes());
+        // A script with `allow-oom` is there to make room, so it has the rights of a consumer.
+        keys.set_consuming(self.spec.consumes() || client.allows_oom);
+        keys.set_using(match self.spec.facts.key_access {
+            KeyAccess::Use => !client.is_no_touch,
+            KeyAccess::Touch => true,
+            KeyAccess::Inspection => false,
+        });
         self.handler.run(keys, words, client, effects, reply)
     }
 }

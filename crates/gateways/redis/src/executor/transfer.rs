@@ -37,10 +37,13 @@ impl Step {
     ) -> Result<Option<u64>, Error> {
         let malformed = || Error::new(ErrorKind::Invalid, "the request is malformed");
         let key = words.first().ok_or_else(malformed)?;
+        // A dump of the whole database must not make all its keys hot.
+        let client = Client { is_no_touch: true, ..Client::default() };
+        keys.set_using(false);
         let call = |name: &'static str, arguments: &[Bytes], reply: &mut Vec<u8>| {
             let words = [&[Bytes::from(name)], arguments].concat();
             let command = table.on_keys(&words).ok_or_else(malformed)?;
-            command.run(keys, &words, &Client::default(), &mut Effects::default(), reply)
+            command.run(keys, &words, &client, &mut Effects::default(), reply)
         };
         let read = |reply: &mut Vec<u8>| -> Result<Option<u64>, Error> {
             call("dump", std::slice::from_ref(key), reply)?;

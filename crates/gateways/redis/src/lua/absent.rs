@@ -18,6 +18,7 @@ pub(crate) const SOURCE_BYTES_MAX: usize = 1;
 #[derive(Clone, Copy)]
 pub(crate) struct Flags {
     pub(crate) no_writes: bool,
+    pub(crate) allow_oom: bool,
 }
 
 impl Flags {

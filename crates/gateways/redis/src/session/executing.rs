@@ -336,7 +336,8 @@ impl Session {
             && self.choices.login.limited().is_some_and(|caller| !caller.reads_all(self.bucket));
         let is_reported = self.transaction.reports_each_value;
         let reports_effects = self.is_own_write(spec, words);
-        let is_plain = waiting.is_none() && !is_limited && !is_reported && !reports_effects;
+        let is_no_touch = self.choices.is_no_touch;
+        let is_plain = waiting.is_none() && !is_limited && !is_reported && !reports_effects && !is_no_touch;
         let task = (!is_plain).then(|| {
             let exempt_lists = waiting.and_then(|_| self.exempt_lists(spec, words));
             Box::new(Task::Command {
@@ -347,6 +348,7 @@ impl Session {
                 redelivers: exempt_lists.is_some(),
                 exempt_lists: exempt_lists.unwrap_or_default(),
                 reports_effects,
+                is_no_touch,
             })
         });
         CallKind {

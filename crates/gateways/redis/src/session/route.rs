@@ -215,12 +215,13 @@ impl Session {
     /// Whether a read of keys in several shards may have to become one request for each key: as a local read, on the port for Redis
     /// Cluster, or because its values are too large for one transaction.
     fn may_go_key_by_key(&self, Parsed { spec, words, .. }: &Parsed) -> bool {
-        let only_counts = spec.facts.counts_keys
+        // A typed request always counts as a use of its key.
+        let needs_executor = (spec.facts.counts_keys || self.choices.is_no_touch)
             && self.rules.counts_across_shards
             && self.choices.options.read_acks != Some(1);
         spec.has_request_per_key()
             && !spec.has(WRITE)
-            && !only_counts
+            && !needs_executor
             && self.rules.shard_of(spec, words).is_err()
     }
 

@@ -37,6 +37,17 @@ pub trait Source {
         Ok((self.header(name, now_ms)?, None))
     }
 
+    /// Notes that a command uses the existing key at a position.
+    fn note_use(&self, _position: Position) {}
+
+    /// What the source knows of the uses of a key. `None` if it tracks none.
+    fn usage(&self, _name: &Bytes, _written_at_ms: u64) -> Option<KeyUsage> {
+        None
+    }
+
+    /// Notes a time at which a field of the hash with this header may expire. The transaction may still fail.
+    fn note_field_expiry(&self, _name: &Bytes, _at_ms: u64) {}
+
     /// Announces keys that are about to be read, so that the CPU loads their records side by side.
     fn prefetch(&self, _positions: &[Position]) {}
 
@@ -125,6 +136,15 @@ pub trait Source {
     fn available_bytes(&self) -> usize {
         usize::MAX
     }
+}
+
+/// The uses of a key. As in Redis, the eviction policy decides which figure is tracked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyUsage {
+    /// The milliseconds since its last use.
+    IdleMs(u64),
+    /// The logarithmic counter of the LFU policies.
+    Frequency(u8),
 }
 
 /// The header of a key.

@@ -54,7 +54,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "key",
         GENERIC | LOOKS | VARYING,
         |_| read(|found| found.map_or(Null, |_| error(NO_FREQUENCY))),
-        ("4.0.0", "Is refused: the node does not count reads of a key."),
+        ("4.0.0", "Returns the logarithmic count of the uses of a key, under an LFU policy."),
     ),
     command(
         "object|idletime",
@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
                 other => value(other),
             })
         },
-        ("2.2.3", "Returns the seconds since the value was written, not since it was read."),
+        ("2.2.3", "Returns the seconds since the last use of a key. A quorum bucket counts only writes."),
     ),
     command(
         "object|refcount",

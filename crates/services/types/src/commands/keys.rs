@@ -9,7 +9,7 @@ use slipring_service::{Kind, RedisReply};
 use super::dump;
 use crate::call::Call;
 use crate::fault::Done;
-use crate::hash::Hash;
+use crate::hash::{Hash, first_field_expiry};
 use crate::node::{Node, children, height};
 use crate::pages::Pages;
 use crate::set::Set;
@@ -166,5 +166,10 @@ pub(super) fn copy(call: &Call<'_>, from: &Bytes, to: &Bytes, is_move: bool) -> 
             crate::indexing::copy(keys, header.kind, from, to)?;
         }
     }
-    Ok(keys.put(to, header)?)
+    let may_have_expiring_fields = header.kind == Kind::Hash && !keys.merges;
+    keys.put(to, header)?;
+    if may_have_expiring_fields && let Some(at_ms) = first_field_expiry(keys, to)? {
+        keys.note_field_expiry(to, at_ms);
+    }
+    Ok(())
 }

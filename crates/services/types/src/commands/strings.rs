@@ -10,7 +10,7 @@ use bytes::Bytes;
 use slipring_formats::resp::Digits;
 use slipring_kv::{ComparingSet, Condition, KV, Key, Kv, MultiSet, Request, Response, Tally};
 use slipring_model::{Position, record_name};
-use slipring_service::keyspace::{KeyUse, Members};
+use slipring_service::keyspace::{KeyUsage, KeyUse, Members};
 use slipring_service::redis_flags::*;
 use slipring_service::{
     Cells, Change, Context, Footprint, Kind, RedisCall, RedisCommand, RedisReply, RedisRequest, Service,
@@ -29,6 +29,8 @@ const COPIES: Flags = REPLACES_OTHER | INSERTS_OTHER;
 /// The most keys that are prefetched together, and the fewest that repay it.
 const PREFETCH_KEYS: usize = 32;
 const PREFETCH_KEYS_MIN: usize = 4;
+const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
+                            between policies at runtime LRU and LFU data will take some time to adjust.";
 
 /// Whether no request of the key-value service can express this form of its command, so that only a keyspace can run it.
 #[must_use]
@@ -62,6 +64,7 @@ enum Special {
     MultiSet,
     BitOperation,
     Part(Part),
+    Usage,
 }
 
 impl KvCommand {
@@ -77,6 +80,7 @@ impl KvCommand {
             "getrange" | "substr" => Some(Special::Part(Part::Range)),
             "bitcount" => Some(Special::Part(Part::BitCount)),
             "bitpos" => Some(Special::Part(Part::BitPosition)),
+            "object|freq" | "object|idletime" => Some(Special::Usage),
             _ => None,
         };
         let is_on_whole_string = matches!(
@@ -142,6 +146,8 @@ impl KvCommand {
             && let Some(tally) = Tally::named(call.word(1))
         {
             return bit_tally::combine(call, tally, effects);
+        } else if self.special == Some(Special::Usage) {
+            self.usage(call, effects)?
         } else if self.first_key == self.name_words {
             self.run_request(call, arguments, effects)?
         } else {
@@ -236,6 +242,19 @@ impl KvCommand {
                 keys.map(|key| Position::of(&record_name::of_key(key))).collect();
             call.keys.prefetch(&positions);
         }
+    }
+
+    /// Runs `OBJECT FREQ` and `OBJECT IDLETIME`. The service alone knows only the last write of a key.
+    fn usage(&self, call: &Call<'_>, effects: &mut Effects) -> Done<RedisReply> {
+        let arguments = call.rest(self.name_words);
+        let reply = self.run_request(call, arguments, effects)?;
+        let wants_frequency = self.row.name == "object|freq";
+        Ok(match call.keys.usage(arguments.first().ok_or(SYNTAX)?)? {
+            Some(KeyUsage::Frequency(count)) if wants_frequency => RedisReply::Integer(count.into()),
+            Some(KeyUsage::Frequency(_)) => RedisReply::Error(NO_IDLE_TIME.into()),
+            Some(KeyUsage::IdleMs(ms)) if !wants_frequency => RedisReply::Integer((ms / 1000).cast_signed()),
+            _ => reply,
+        })
     }
 
     /// Runs `MSETEX`.

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::bucket::Eviction;
 use slipring_model::{BucketId, BucketPolicy, Bug, Error, Position, Room};
-use slipring_replica::{Bucket, Committed, Fetching, Proposal};
+use slipring_replica::{Bucket, Committed, Fetching, Proposal, UseTracking};
 use slipring_service::keyspace::{Header, Keyspace};
 use slipring_service::{Context, Kind, QUEUE_MARK};
 use slipring_storage::MemoryEngine;
 
 use super::super::upkeep::Upkeep;
 use super::evictor::{Evictor, Fill};
-use crate::sizes::Share;
+use crate::message::ShardId;
+use crate::sizes::{SharedLimit, SizeReport};
 
 const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
 const LATER_MS: u64 = 1_000_000;
@@ -24,6 +25,9 @@ struct LeaderId {
     bucket: Bucket,
     upkeep: Upkeep,
     evictor: Evictor,
+    id: ShardId,
+    /// The reports of the shards that share its limit.
+    others: Vec<(ShardId, SizeReport)>,
     revision: u64,
     bytes: u64,
     max_bytes: u64,
@@ -33,13 +37,26 @@ struct LeaderId {
 
 impl LeaderId {
     fn new(policy: Eviction) -> Self {
+        Self::of_database(policy, 0)
+    }
+
+    fn of_database(policy: Eviction, number: u32) -> Self {
+        let id = ShardId { bucket: BucketId(number), number: 0, of: 1 };
         let name = "pages".parse().expect("a name");
-        let bucket =
-            Bucket::open(BucketId(0), name, BucketPolicy::strong(), Arc::new(MemoryEngine::new()), 4);
+        let bucket = Bucket::open(id.bucket, name, BucketPolicy::strong(), Arc::new(MemoryEngine::new()), 4)
+            .expect("a bucket");
+        let counts_frequency = policy.name().ends_with("lfu");
+        bucket.shard().uses.configure(UseTracking {
+            keys_max: 100_000,
+            counts_frequency,
+            is_replicated: false,
+        });
         Self {
-            bucket: bucket.expect("a bucket"),
+            evictor: Evictor::new(policy, bucket.shard(), id),
+            bucket,
             upkeep: Upkeep::default(),
-            evictor: Evictor::new(policy, ALL, 1),
+            id,
+            others: Vec::new(),
             revision: 0,
             bytes: 0,
             max_bytes: 1 << 40,
@@ -62,17 +79,24 @@ impl LeaderId {
                     .run(self.bucket.shard(), &ALL, &mut proposal, self.now_ms)
                     .expect("the records are sound");
             }
-            proposal.track_uses();
-            let share = Share { part: self.max_bytes, ceiling: self.max_bytes.cast_signed() };
-            let fill =
-                Fill { bytes: self.bytes, applied_revision: self.revision, max_bytes: self.max_bytes, share };
+            let limit = SharedLimit {
+                shard: self.id,
+                max_bytes: self.max_bytes,
+                evicts: self.evictor.policy() != Eviction::Never,
+                others: self.others.clone(),
+                has_one_order: true,
+            };
+            let fill = Fill { bytes: self.bytes, applied_revision: self.revision, limit: &limit };
             self.evictor.run(&mut proposal, &mut self.upkeep, fill).expect("the records are sound");
             let result = (!self.upkeep.holds_writes()).then(|| {
-                let mut outcome = proposal.run_on_demand(ALL, false, &|| Ok(()), &request)?;
+                let mut outcome = proposal.run_on_demand(ALL, false, &|| Ok(()), |keys| {
+                    keys.set_using(true);
+                    request(keys)
+                })?;
                 proposal.take(&mut outcome).map(drop)
             });
             let proposed = proposal.finish();
-            self.evictor.note(&proposed, &mut self.upkeep, self.now_ms);
+            self.evictor.note(&proposed, &mut self.upkeep);
             self.upkeep.note(&proposed);
             self.upkeep.plan_sweeps(&proposed.cleared);
             let committed =
@@ -126,7 +150,6 @@ fn set(keys: &Keyspace<'_>, key: &Bytes, value: &[u8], expires_at: Option<u64>) 
 struct History {
     used_ms: u64,
     written_ms: u64,
-    uses: u64,
     expires_at: Option<u64>,
 }
 
@@ -147,7 +170,6 @@ fn exercise(leader: &mut LeaderId) -> BTreeMap<Bytes, History> {
             leader.write(|keys| keys.get(&key).map(drop));
         }
         history.used_ms = leader.now_ms;
-        history.uses += 1;
     }
     model
 }
@@ -157,6 +179,10 @@ fn each_policy_evicts_the_keys_that_the_model_ranks_low() {
     for policy in Eviction::ALL.iter().copied().filter(|policy| *policy != Eviction::Never) {
         let mut leader = LeaderId::new(policy);
         let model = exercise(&mut leader);
+        let frequency = |key: &Bytes| {
+            leader.bucket.shard().uses.last_use(Position::of(key), model[key].written_ms).frequency()
+        };
+        let frequencies: BTreeMap<_, _> = model.keys().map(|key| (key.clone(), frequency(key))).collect();
         leader.shrink_to(88);
         assert!((leader.max_bytes - 200..=leader.max_bytes).contains(&leader.bytes), "{policy:?}");
         let kept = model.keys().filter(|key| !leader.evicted.contains(key)).cloned();
@@ -166,8 +192,8 @@ fn each_policy_evicts_the_keys_that_the_model_ranks_low() {
             |(_, history): &(&Bytes, &History)| history.expires_at.is_some() || !policy.is_volatile();
         let mut ranked: Vec<_> = model.iter().filter(may_go).collect();
         let (_, order) = policy.name().split_once('-').expect("two words");
-        ranked.sort_by_key(|(_, history)| match order {
-            "lfu" => (history.uses, history.used_ms),
+        ranked.sort_by_key(|(key, history)| match order {
+            "lfu" => (frequencies[*key], history.used_ms),
             "lrm" => (0, history.written_ms),
             "ttl" => (0, history.expires_at.expect("it has a TTL")),
             _ => (0, history.used_ms),
@@ -182,14 +208,18 @@ fn each_policy_evicts_the_keys_that_the_model_ranks_low() {
 }
 
 #[test]
-fn new_leader_evicts_by_the_last_writes() {
+fn new_leader_evicts_by_the_uses_that_its_node_knows() {
     let mut leader = LeaderId::new(Eviction::AllkeysLru);
     for number in 0..500 {
         leader.write(|keys| set(keys, &key(number), &[0; 100], None));
     }
-    leader.evictor = Evictor::new(Eviction::AllkeysLru, ALL, 1);
+    leader.write(|keys| (0..100).try_for_each(|number| keys.get(&key(number)).map(drop)));
+    leader.evictor = Evictor::new(Eviction::AllkeysLru, leader.bucket.shard(), leader.id);
     leader.shrink_to(85);
-    assert!(leader.evicted.len() >= 70 && leader.evicted.iter().all(|evicted| *evicted < key(300)));
+    assert!(
+        leader.evicted.len() >= 70
+            && leader.evicted.iter().all(|evicted| (key(100)..key(200)).contains(evicted))
+    );
 }
 
 #[test]
@@ -318,4 +348,155 @@ fn no_policy_takes_the_keys_of_services() {
         assert_eq!(leader.evicted, [key(0)], "{policy:?}");
         leader.write(|keys| keys.own_record().map(|record| assert_eq!(record, "functions")));
     }
+}
+
+/// Databases with one limit. Each hears the reports of the others only at a tick.
+struct Databases {
+    leaders: Vec<LeaderId>,
+    now_ms: u64,
+}
+
+impl Databases {
+    fn new(policy: Eviction, count: u32) -> Self {
+        Self { leaders: (0..count).map(|number| LeaderId::of_database(policy, number)).collect(), now_ms: 0 }
+    }
+
+    fn write(&mut self, database: usize, request: impl Fn(&Keyspace<'_>) -> Result<(), Error>) {
+        let leader = &mut self.leaders[database];
+        leader.now_ms = self.now_ms;
+        leader.write(request);
+        self.now_ms = leader.now_ms;
+    }
+
+    fn tick(&mut self, count: usize) {
+        for _ in 0..count {
+            let report = |leader: &LeaderId| (leader.id, leader.evictor.report(leader.bytes));
+            let reports: Vec<_> = self.leaders.iter().map(report).collect();
+            for database in 0..self.leaders.len() {
+                let leader = &mut self.leaders[database];
+                leader.others = reports.iter().filter(|(id, _)| *id != leader.id).cloned().collect();
+                leader.evictor.tick();
+                self.write(database, |_| Ok(()));
+            }
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.leaders.iter().map(|leader| leader.bytes).sum()
+    }
+
+    fn set_limit(&mut self, max_bytes: u64) {
+        for leader in &mut self.leaders {
+            leader.max_bytes = max_bytes;
+        }
+    }
+
+    fn evicted(&self) -> Vec<Bytes> {
+        let mut all: Vec<_> = self.leaders.iter().flat_map(|leader| leader.evicted.clone()).collect();
+        all.sort();
+        all
+    }
+}
+
+#[test]
+fn idle_database_makes_room_for_a_busy_one() {
+    // Only the smaller databases fit their pools.
+    for count in [300, 4_000] {
+        let mut all = Databases::new(Eviction::AllkeysLru, 2);
+        let fill = |all: &mut Databases, database, numbers: std::ops::Range<u64>| {
+            for first in numbers.step_by(50) {
+                all.write(database, |keys| {
+                    (first..first + 50).try_for_each(|number| set(keys, &key(number), &[0; 100], None))
+                });
+                all.tick(1);
+            }
+        };
+        fill(&mut all, 0, 0..count);
+        let max_bytes = all.bytes() * 3 / 2;
+        all.set_limit(max_bytes);
+        fill(&mut all, 1, 0..count * 4 / 3);
+        all.tick(10);
+        assert!(all.leaders[1].evicted.is_empty(), "{count} keys");
+        assert!((max_bytes - 300..=max_bytes).contains(&all.bytes()), "{count} keys");
+    }
+}
+
+#[test]
+fn few_large_keys_in_many_shards_leave_one_by_one() {
+    // A burst between two ticks may be larger than the limit.
+    for (seed, writes_per_tick) in (0..12).zip([1, 5, 40].into_iter().cycle()) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut all = Databases::new(Eviction::AllkeysLru, 64);
+        all.set_limit(305_000);
+        for number in 0..120 {
+            all.write(rng.usize(..64), |keys| set(keys, &key(number), &[0; 10_000], None));
+            all.tick(usize::from(rng.u8(..writes_per_tick) == 0));
+        }
+        all.tick(10);
+        assert_eq!(all.evicted(), (0..90).map(key).collect::<Vec<_>>(), "seed {seed}");
+    }
+}
+
+#[test]
+fn limit_lowered_to_a_tenth_keeps_the_hottest_keys_of_all_shards() {
+    for shards in [1, 3, 64] {
+        let mut all = Databases::new(Eviction::AllkeysLru, shards);
+        // The later keys crowd into the first shards.
+        let shard_of = |number: u64| (number % u64::from(shards) * (6_000 - number) / 6_000) as usize;
+        for number in 0..6_000 {
+            all.write(shard_of(number), |keys| set(keys, &key(number), &[0; 100], None));
+        }
+        let max_bytes = all.bytes() / 10;
+        all.set_limit(max_bytes);
+        all.tick(40);
+        assert!(
+            (max_bytes * 98 / 100..=max_bytes).contains(&all.bytes()),
+            "{shards} shards: {}",
+            all.bytes()
+        );
+        let lost = all.evicted().iter().filter(|evicted| **evicted >= key(5_500)).count();
+        assert_eq!(lost, 0, "{shards} shards");
+    }
+}
+
+#[test]
+fn collections_in_many_shards_cost_no_more_than_the_excess() {
+    let mut all = Databases::new(Eviction::AllkeysLru, 16);
+    for number in 0..64 {
+        all.write(number as usize % 16, |keys| put_list(keys, &key(number), 20));
+    }
+    all.set_limit(all.bytes() * 95 / 100);
+    all.tick(20);
+    assert_eq!(all.evicted(), (0..4).map(key).collect::<Vec<_>>());
+}
+
+#[test]
+fn new_key_with_a_short_ttl_stays_for_a_while() {
+    let mut leader = LeaderId::new(Eviction::VolatileTtl);
+    for number in 0..100 {
+        leader.write(|keys| set(keys, &key(number), &[0; 100], Some(2 * LATER_MS)));
+    }
+    leader.max_bytes = leader.bytes;
+    for number in 100..200 {
+        leader.write(|keys| set(keys, &key(number), &[0; 100], Some(LATER_MS)));
+    }
+    let (short, long): (Vec<_>, Vec<_>) =
+        leader.stored_keys().into_iter().partition(|stored| *stored >= key(100));
+    assert!((18..=32).contains(&short.len()) && short[0] > key(165) && long.len() > 65, "{short:?}");
+}
+
+#[test]
+fn random_policy_takes_equally_from_each_database() {
+    let mut all = Databases::new(Eviction::AllkeysRandom, 2);
+    for (database, count) in [(0, 200), (1, 800)] {
+        all.write(database, |keys| {
+            (0..count).try_for_each(|number| set(keys, &key(number), &[0; 100], None))
+        });
+    }
+    for _ in 0..40 {
+        all.set_limit(all.bytes() - 500);
+        all.tick(3);
+    }
+    let [small, large] = [0, 1].map(|database| all.leaders[database].evicted.len());
+    assert!(2 * small > large && 2 * large > small, "{small} and {large}");
 }

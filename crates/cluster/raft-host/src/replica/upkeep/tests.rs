@@ -240,3 +240,66 @@ fn new_leader_finishes_the_sweep_of_a_deleted_key() {
     leader.rest();
     assert_eq!(leader.bytes, 0);
 }
+
+/// Creates a hash with a lasting field, and with others that expire at a time.
+fn add_fields(leader: &mut LeaderId, name: &str, count: usize, at_ms: u64) {
+    let fields: Vec<_> = (0..count).map(|number| format!("field{number}")).collect();
+    leader.command(&format!("hset {name} lasting value {} value", fields.join(" value ")));
+    leader.command(&format!("hpexpireat {name} {at_ms} fields {count} {}", fields.join(" ")));
+}
+
+/// Whether a hash still stores a field with an expiry.
+fn stores_expiring_field(leader: &mut LeaderId, name: &str) -> bool {
+    let first_ms = std::cell::Cell::new(None);
+    let key = Bytes::copy_from_slice(name.as_bytes());
+    leader.write(|keys| slipring_types::first_field_expiry(keys, &key).map(|at_ms| first_ms.set(at_ms)));
+    first_ms.get().is_some()
+}
+
+#[test]
+fn fields_expire_without_a_command_on_their_hash() {
+    for is_leader_new in [false, true] {
+        let mut leader = LeaderId::new();
+        add_fields(&mut leader, "large", 2_000, 5_000);
+        add_fields(&mut leader, "source", 3, 5_000);
+        add_fields(&mut leader, "later", 3, 9_000);
+        leader.command("copy source copied");
+        leader.command("rename source renamed");
+        if is_leader_new {
+            leader.upkeep = Upkeep::of_new_leader(Position(0));
+        }
+        leader.rest();
+        assert_eq!(leader.upkeep.next_field_expiry_ms(), 5_000);
+        leader.now_ms = 5_000;
+        leader.rest();
+        let stored =
+            ["large", "copied", "renamed", "later"].map(|name| stores_expiring_field(&mut leader, name));
+        assert_eq!(stored, [false, false, false, true]);
+        assert_eq!(leader.upkeep.next_field_expiry_ms(), 9_000);
+    }
+}
+
+#[test]
+fn hashes_beyond_the_memory_of_the_leader_are_found_again() {
+    let mut leader = LeaderId::new();
+    for number in 0..200 {
+        add_fields(&mut leader, &format!("hash{number}"), 1, 5_000 + number);
+    }
+    leader.now_ms = 6_000;
+    leader.rest();
+    assert!((0..200).all(|number| !stores_expiring_field(&mut leader, &format!("hash{number}"))));
+    assert!(leader.upkeep.is_idle() && leader.upkeep.next_field_expiry_ms() == u64::MAX);
+}
+
+#[test]
+fn fields_of_a_restored_bucket_expire_after_the_restore() {
+    let mut leader = LeaderId::new();
+    add_fields(&mut leader, "restored", 3, 5_000);
+    leader.upkeep = Upkeep::of_new_leader(Position(0));
+    leader.now_ms = 5_000;
+    for is_being_filled in [true, false] {
+        leader.upkeep.follow_fill(is_being_filled, Position(0));
+        leader.rest();
+        assert_eq!(stores_expiring_field(&mut leader, "restored"), is_being_filled);
+    }
+}

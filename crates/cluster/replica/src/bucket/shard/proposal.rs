@@ -125,7 +125,6 @@ pub struct Proposal<'b> {
     obstacle: Option<Obstacle>,
     /// Whether the current request means the keys of all shards if it lists or counts keys.
     reaches_all_shards: bool,
-    has_spared_locked_key: bool,
     /// Whether a transaction across shards has made a change that consumes no data.
     has_produced: bool,
 }
@@ -145,8 +144,8 @@ pub struct Proposed {
     pub expired: Vec<Bytes>,
     /// The headers of keys that were evicted.
     pub evicted: Vec<Bytes>,
-    /// The positions of the keys that requests have used, after [`Proposal::track_uses`].
-    pub used: Option<Vec<Position>>,
+    /// The headers of hashes, each with a Unix millisecond from which a field may have expired.
+    pub field_expiries: Vec<(Bytes, u64)>,
     /// The events of other changes that no request has made.
     pub events: Vec<KeyEvent>,
     /// The positions of keys that may have left dead cells.
@@ -187,7 +186,7 @@ impl Proposed {
         let Self {
             expired,
             evicted,
-            used,
+            field_expiries,
             events,
             cleared,
             detached,
@@ -206,6 +205,7 @@ impl Proposed {
         let lengths = [
             expired.len(),
             evicted.len(),
+            field_expiries.len(),
             events.len(),
             cleared.len(),
             detached.len(),
@@ -213,7 +213,6 @@ impl Proposed {
             retried.len(),
         ];
         lengths.iter().all(|length| *length == 0)
-            && used.is_none()
             && *flushed_until == 0
             && deadline_ms.is_none()
             && !needs_drain
@@ -297,7 +296,6 @@ impl<'b> Proposal<'b> {
             contender: Contender::default(),
             obstacle: None,
             reaches_all_shards: false,
-            has_spared_locked_key: false,
             has_produced: false,
         }
     }
@@ -435,24 +433,21 @@ impl<'b> Proposal<'b> {
         std::mem::take(&mut self.has_met_expired)
     }
 
-    /// Ends a proposal for reads. Returns the positions that [`Proposal::track_uses`] has asked for.
+    /// Ends a proposal for reads.
     ///
     /// # Panics
     /// It takes changes.
-    #[must_use]
     #[inline]
-    pub fn finish_reads(&mut self) -> Option<Vec<Position>> {
+    pub fn finish_reads(&mut self) {
         assert!(
             !self.takes_changes() && self.writes.bytes() == 0,
             "a read that must change something waits for the writes"
         );
         self.pages.roll_back();
         self.forget_names();
-        let used = self.made.used.take();
         if !self.made.is_empty() {
             *self.made = Proposed::default();
         }
-        used
     }
 
     #[inline]

@@ -6,18 +6,17 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::{Error, Position, record_name};
-use slipring_service::keyspace::expiry_of_hash;
+use slipring_service::keyspace::{Home, expiry_of_hash};
 use slipring_service::{Cell, Kind, UNSENT_PREFIX, is_lock};
 use slipring_storage::RecordSpace;
 
 use super::Proposal;
+use crate::bucket::KeyTotals;
 use crate::bucket::records::room::{Demand, Purpose};
 use crate::bucket::records::scan::PieceSize;
 
 /// The records of one sample.
 const SAMPLE: PieceSize = PieceSize { records: 128, bytes: 1024 * 1024 };
-/// A proposal notes at most so many uses of keys.
-const USES_MAX: usize = 64 * 1024;
 
 /// The growth that a size limit allows the requests of a proposal.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +36,10 @@ pub struct EvictableKey {
     pub written_ms: u64,
     /// The deadline of the whole key.
     pub expires_at: Option<u64>,
+    /// The bytes of the name and the record of its header.
+    pub header_bytes: u64,
+    /// Whether it may have pages, which its header does not measure.
+    pub has_pages: bool,
 }
 
 /// The keys among the first records of a range.
@@ -44,6 +47,8 @@ pub struct EvictableKey {
 pub struct KeySample {
     /// Those that a policy may evict.
     pub keys: Vec<EvictableKey>,
+    /// The headers of further keys, which only [`Proposal::evictable`] can judge.
+    pub doubtful: Vec<Bytes>,
     /// The number of records that were read.
     pub records: usize,
     /// Their bytes.
@@ -78,7 +83,7 @@ impl Allowance {
 }
 
 impl EvictableKey {
-    fn of(name: &[u8], header: &Cell<'_>) -> Option<Self> {
+    fn of(name: &[u8], record: Option<&[u8]>, header: &Cell<'_>) -> Option<Self> {
         let value = header.value(0)?;
         let kind = header.kind();
         let is_lock = value.expires_at.is_some() && is_lock(&value.bytes);
@@ -93,6 +98,8 @@ impl EvictableKey {
             name: Bytes::copy_from_slice(name),
             written_ms: header.last_stamp().unix_ms(),
             expires_at,
+            header_bytes: (name.len() + record?.len()) as u64,
+            has_pages: header.cleared().is_some() || Home::split(kind, &value.bytes).0.is_some(),
         })
     }
 }
@@ -110,19 +117,16 @@ impl Proposal<'_> {
         }
     }
 
-    /// Makes the proposal note the keys that its requests use, in [`Proposed::used`](super::Proposed::used).
-    pub fn track_uses(&mut self) {
-        self.made.used = Some(Vec::new());
+    /// Notes that a request uses the existing key at a position.
+    #[inline]
+    pub(super) fn note_use(&self, position: Position) {
+        self.bucket.uses.note(position, self.now_ms(), self.is_across_shards());
     }
 
-    #[inline]
-    pub(super) fn note_use(&mut self, position: Position, name: &[u8]) {
-        if let Some(used) = &mut self.made.used
-            && used.len() < USES_MAX
-            && !record_name::is_cell(name)
-        {
-            used.push(position);
-        }
+    /// The numbers of the shard's stored keys, if they are known.
+    #[must_use]
+    pub fn stored_totals(&self) -> Option<KeyTotals> {
+        self.bucket.shard_totals(*self.shard.start(), 0)
     }
 
     /// The keys among the first stored records of a range. It skips the pages that a large key has among them.
@@ -131,7 +135,6 @@ impl Proposal<'_> {
     /// The records cannot be read.
     pub fn sample_keys(&mut self, range: RangeInclusive<Position>) -> Result<KeySample, Error> {
         let mut sample = KeySample::default();
-        let mut doubtful = Vec::new();
         let mut has_header = false;
         let mut last_owner = Vec::new();
         let mut owners = 0;
@@ -151,9 +154,9 @@ impl Proposal<'_> {
                         sample.garbage =
                             sample.garbage.or(header.is_bare().then(|| *position.of_cells().start()));
                     } else if header.kind() == Kind::String && header.cleared().is_some() {
-                        doubtful.push(Bytes::copy_from_slice(name));
+                        sample.doubtful.push(Bytes::copy_from_slice(name));
                     } else {
-                        sample.keys.extend(EvictableKey::of(name, &header));
+                        sample.keys.extend(EvictableKey::of(name, record, &header));
                     }
                 }
                 true
@@ -165,41 +168,27 @@ impl Proposal<'_> {
             let mut is_deleted = false;
             self.visit(Position::of(&owner), &owner, &mut |_, header| is_deleted = header.is_bare())?;
             sample.garbage = is_deleted.then_some(*cells.start());
-            doubtful.push(owner);
-        }
-        let is_outdated = |name: &[u8]| self.has_changed(name) || self.base.changed(name).is_some();
-        doubtful.extend(sample.keys.extract_if(.., |key| is_outdated(&key.name)).map(|key| key.name));
-        for name in doubtful {
-            sample.keys.extend(self.evictable(&name)?);
+            sample.doubtful.push(owner);
         }
         Ok(sample)
     }
 
-    /// The current state of a key, unless it has no value, belongs to a service, or is locked.
+    /// The current state of a key, unless it has no value or belongs to a service. The key must not be [locked](Proposal::is_locked).
     ///
     /// # Errors
     /// The record is damaged.
     pub fn evictable(&mut self, name: &Bytes) -> Result<Option<EvictableKey>, Error> {
-        if self.is_locked(Position::of(name)) {
-            self.has_spared_locked_key = true;
-            return Ok(None);
-        }
         // These reads must not leave the requests of the proposal without room for theirs.
         let bytes_read = self.bytes_read;
         let mut key = None;
         let mut may_have_cells = false;
-        self.visit(Position::of(name), name, &mut |_, header| {
-            key = EvictableKey::of(name, header);
+        self.visit(Position::of(name), name, &mut |record, header| {
+            key = EvictableKey::of(name, record, header);
             may_have_cells = header.kind() == Kind::String && header.cleared().is_some();
         })?;
         let is_of_service = key.is_some() && may_have_cells && self.has_service_cells(name)?;
         self.bytes_read = bytes_read;
         Ok(key.filter(|_| !is_of_service))
-    }
-
-    /// Whether [`Proposal::evictable`] has left a key out for its lock since the last call.
-    pub fn take_spared_locked_key(&mut self) -> bool {
-        std::mem::take(&mut self.has_spared_locked_key)
     }
 
     /// Deletes a key that [`Proposal::evictable`] has just returned. Its pages stay until a sweep.

@@ -122,7 +122,8 @@ impl Proposal<'_> {
     }
 
     /// The names of the headers that this proposal or an entry in flight changes, in order.
-    pub(super) fn changed_keys(&self) -> Vec<Bytes> {
+    #[must_use]
+    pub fn changed_keys(&self) -> Vec<Bytes> {
         let mut names = self.base.changed_names(record_name::is_key);
         let own = self.writes.records().map(|(_, name, _)| name);
         names.extend(own.filter(|name| record_name::is_key(name)).map(Bytes::copy_from_slice));

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::{Bytes, BytesMut};
 use slipring_model::{Actor, Error, Position, limits, record_name};
 use slipring_service::keyspace::{
-    Header, HeaderRecord, Keyspace, Outcome, PageCache, PageRecord, ShardRecord, Source,
+    Header, HeaderRecord, KeyUsage, Keyspace, Outcome, PageCache, PageRecord, ShardRecord, Source,
 };
 use slipring_service::{Cell, Kind};
 
@@ -230,7 +230,6 @@ impl Source for Reader<'_, '_> {
     ) -> Result<(Option<Header>, Option<HeaderRecord>), Error> {
         let position = self.enter(Position::of(name))?;
         let proposal = &mut **self.proposal.borrow_mut();
-        proposal.note_use(position, name);
         let mut header = None;
         if let Some(record) = proposal.read_usual_header(position, name, now_ms, &mut header)? {
             return Ok((header, Some(record)));
@@ -245,6 +244,19 @@ impl Source for Reader<'_, '_> {
             });
         })?;
         Ok((header, None))
+    }
+
+    fn note_use(&self, position: Position) {
+        self.proposal.borrow().note_use(position);
+    }
+
+    fn usage(&self, name: &Bytes, written_at_ms: u64) -> Option<KeyUsage> {
+        let proposal = self.proposal.borrow();
+        Some(proposal.bucket.uses.usage(Position::of(name), written_at_ms, proposal.now_ms()))
+    }
+
+    fn note_field_expiry(&self, name: &Bytes, at_ms: u64) {
+        self.proposal.borrow_mut().note_field_expiry(name, at_ms);
     }
 
     fn prefetch(&self, positions: &[Position]) {

@@ -58,7 +58,8 @@ impl<'b> Proposal<'b> {
     }
 
     /// Whether upkeep must leave the key at a position alone.
-    pub(super) fn is_locked(&self, position: Position) -> bool {
+    #[must_use]
+    pub fn is_locked(&self, position: Position) -> bool {
         self.locks.as_ref().is_some_and(|locks| locks.is_locked(Target::of(position)))
     }
 

@@ -197,8 +197,11 @@ impl Proposal<'_> {
         for (RecordChange { name, record, edits, .. }, revision) in writes.changes.iter().zip(base + 1..) {
             if let Some(record) = record {
                 self.note_if_detached(name);
-                if ShardRecord::decode(record).is_some_and(|header| header.kind == Kind::PagedString) {
-                    self.paged_strings.insert(name.clone());
+                match ShardRecord::decode(record).map(|header| header.kind) {
+                    Some(Kind::PagedString) => _ = self.paged_strings.insert(name.clone()),
+                    // The writes do not tell when its fields expire, so the leader must look.
+                    Some(Kind::Hash) => self.note_field_expiry(name, 0),
+                    _ => {}
                 }
             }
             if let Some((all, list)) = self.edits.as_mut().zip(edits.as_ref()) {
@@ -250,11 +253,8 @@ impl Proposal<'_> {
         if self.open.is_some() && self.has_changed(header) || self.expiring.contains(header) {
             return Ok(false);
         }
-        if record_name::is_key(name) {
-            self.note_use(position, name);
-            if !is_judged || self.is_flushed(name)? {
-                self.visit(position, name, &mut |_, _| {})?;
-            }
+        if record_name::is_key(name) && (!is_judged || self.is_flushed(name)?) {
+            self.visit(position, name, &mut |_, _| {})?;
         }
         let copy = |record: &[u8]| {
             let stand_in = if record_name::is_key(name) { shorten(record) } else { None };

@@ -88,6 +88,7 @@ impl Proposal<'_> {
         let is_live = |expires_at: Option<u64>| expires_at.is_none_or(|at| at > now_ms);
         let mut result = Ok(false);
         let mut difference = None;
+        let mut exists = false;
         visit_cell(self.base, self.writes, position, name, &mut |record, cell| {
             let bytes = record.map_or(0, <[u8]>::len);
             let is_plain = cell.kind() == Kind::String && cell.cleared().is_none();
@@ -95,6 +96,7 @@ impl Proposal<'_> {
                 return;
             }
             self.bytes_read += name.len() + bytes;
+            exists = bytes > 0;
             let mut cells = Cells::new(cell, now_ms).before(self.partition.next_dot(Actor::OF_SHARDS));
             if let Err(error) = run(&self.context, &mut cells) {
                 return result = Err(error);
@@ -121,14 +123,15 @@ impl Proposal<'_> {
             difference = Some(Difference::to_value(record, Counts::without_digest(cell), *expires_at));
             result = Ok(true);
         })?;
+        // A new record has the time of its write.
+        if exists && result == Ok(true) && (difference.is_none() || self.bucket.uses.counts_frequency()) {
+            self.note_use(position);
+        }
         if let Some(difference) = difference {
             self.transact(|transaction| {
                 transaction.partition.counter += 1;
                 transaction.put_scratch(position, name, &difference)
             })?;
-        }
-        if result == Ok(true) {
-            self.note_use(position, name);
         }
         result
     }
@@ -283,8 +286,11 @@ impl Proposal<'_> {
     #[inline]
     fn load_for_service(&mut self, position: Position, name: &Bytes) -> Result<ServiceRecord, Error> {
         self.check_key(position)?;
-        self.note_use(position, name);
         let record = self.load(position, name)?;
+        // Only the keys of `kv` are evicted or shown by `OBJECT`.
+        if record.is_some() && record_name::is_key(name) && self.bucket.policy.service == "kv" {
+            self.note_use(position);
+        }
         match &record {
             Some(stored)
                 if !self.paged_strings.is_empty() && decode(Some(stored))?.kind() == Kind::PagedString =>

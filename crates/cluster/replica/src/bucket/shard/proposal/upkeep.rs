@@ -29,6 +29,15 @@ impl Proposal<'_> {
         self.visit(position, name, &mut |_, _| {})
     }
 
+    /// Notes a time from which the hash with this header may have an expired field.
+    pub(super) fn note_field_expiry(&mut self, name: &[u8], at_ms: u64) {
+        match self.made.field_expiries.last_mut() {
+            Some((last, last_ms)) if *last == name => *last_ms = at_ms.min(*last_ms),
+            // The name may be a part of a client's buffer.
+            _ => self.made.field_expiries.push((Bytes::copy_from_slice(name), at_ms)),
+        }
+    }
+
     /// Removes the keys that the expiry of their last cell has left hollow. Call it after the last request.
     ///
     /// # Errors

@@ -1,0 +1,146 @@
+//! A leader removes the expired fields of hashes, also if no command opens them.
+//!
+//! A field has no record of its own, so the expiry times of records do not show it. The leader notes the earliest time of each hash
+//! instead: from the commands that set one, and from a search through the headers when it begins to lead.
+//!
+//! Invariant: after that search, each hash with a field that expires before `known_before` is noted with that time or an earlier one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use slipring_model::{Error, Position, record_name};
+use slipring_replica::Proposal;
+use slipring_service::Kind;
+
+/// The most hashes that the leader of a shard notes. A later search finds the others.
+const HASHES_MAX: usize = if cfg!(test) { 64 } else { 16 * 1024 };
+/// One proposal opens at most this many hashes, and no further one once it has changed this many bytes.
+const OPENED_MAX: usize = 256;
+const CHANGED_BYTES_MAX: usize = 1024 * 1024;
+/// A locked hash is tried again after this time.
+const RETRY_MS: u64 = 100;
+
+/// The hashes of a shard that have expiring fields.
+pub(super) struct FieldExpiries {
+    times: BTreeMap<Bytes, u64>,
+    soonest: BTreeSet<(u64, Bytes)>,
+    /// The earliest time that it has dropped for lack of room.
+    known_before: u64,
+}
+
+/// The expired fields of a hash, after an attempt to remove them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpiredFields {
+    None,
+    Removed,
+    /// Some need a later proposal that takes changes.
+    Left,
+}
+
+impl Default for FieldExpiries {
+    fn default() -> Self {
+        Self { times: BTreeMap::new(), soonest: BTreeSet::new(), known_before: u64::MAX }
+    }
+}
+
+impl FieldExpiries {
+    /// Notes a time from which the hash with this header may have an expired field.
+    pub(super) fn note(&mut self, name: &Bytes, at_ms: u64) {
+        if self.times.get(name).is_some_and(|noted_ms| *noted_ms <= at_ms) {
+            return;
+        }
+        if let Some(noted_ms) = self.times.insert(name.clone(), at_ms) {
+            self.soonest.remove(&(noted_ms, name.clone()));
+        }
+        self.soonest.insert((at_ms, name.clone()));
+        if self.soonest.len() > HASHES_MAX
+            && let Some((dropped_ms, dropped)) = self.soonest.pop_last()
+        {
+            self.times.remove(&dropped);
+            self.known_before = self.known_before.min(dropped_ms);
+        }
+    }
+
+    /// Notes the true time of a hash, if it has one.
+    ///
+    /// # Errors
+    /// A record is damaged.
+    pub(super) fn look_up(&mut self, proposal: &mut Proposal<'_>, name: &Bytes) -> Result<(), Error> {
+        let mut first_ms = Some(proposal.now_ms() + RETRY_MS);
+        if !proposal.is_locked(Position::of(name)) {
+            proposal.run_on_demand(proposal.shard(), false, &|| Ok(()), |keys| {
+                first_ms = slipring_types::first_field_expiry(keys, &key_of(name))?;
+                Ok(())
+            })?;
+        }
+        if let Some(at_ms) = first_ms {
+            self.note(name, at_ms);
+        }
+        Ok(())
+    }
+
+    /// There is no work before this Unix millisecond.
+    pub(super) fn next_due_ms(&self) -> u64 {
+        self.soonest.first().map_or(u64::MAX, |(at_ms, _)| *at_ms).min(self.known_before)
+    }
+
+    /// Whether a noted hash is due.
+    pub(super) fn is_behind(&self, expired_ms: u64) -> bool {
+        self.soonest.first().is_some_and(|(at_ms, _)| *at_ms <= expired_ms)
+    }
+
+    /// Whether a dropped hash may be due. The caller must then search all headers.
+    pub(super) fn take_need_for_search(&mut self, expired_ms: u64) -> bool {
+        let is_needed = self.known_before <= expired_ms && !self.is_behind(expired_ms);
+        if is_needed {
+            self.known_before = u64::MAX;
+        }
+        is_needed
+    }
+
+    /// Removes expired fields from the first hashes that are due at `expired_ms`.
+    ///
+    /// # Errors
+    /// A record is damaged, or the disk is full.
+    pub(super) fn expire_due(&mut self, proposal: &mut Proposal<'_>, expired_ms: u64) -> Result<(), Error> {
+        for _ in 0..OPENED_MAX {
+            if !self.is_behind(expired_ms) || proposal.sizes().0 >= CHANGED_BYTES_MAX {
+                break;
+            }
+            let Some((_, name)) = self.soonest.pop_first() else { break };
+            self.times.remove(&name);
+            if !proposal.is_locked(Position::of(&name)) {
+                expire(proposal, &name).inspect_err(|_| self.note(&name, proposal.now_ms() + RETRY_MS))?;
+            }
+            self.look_up(proposal, &name)?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes a key that has expired, or some of its expired fields. A field has no record, so its expiry has no revision until then.
+pub(super) fn expire(proposal: &mut Proposal<'_>, name: &Bytes) -> Result<ExpiredFields, Error> {
+    if proposal.kind(name)? != Kind::Hash {
+        return Ok(ExpiredFields::None);
+    }
+    let mut is_complete = true;
+    // The leader drops the events after the commit, unless a client wants them.
+    let mut outcome = proposal.run_on_demand(proposal.shard(), true, &|| Ok(()), |keys| {
+        is_complete = slipring_types::expire_fields(keys, &key_of(name))?;
+        Ok(())
+    })?;
+    if outcome.changes.is_empty() {
+        return Ok(ExpiredFields::None);
+    }
+    // A full disk must accept the removal.
+    outcome.produces = false;
+    if !proposal.take(&mut outcome)? {
+        return Ok(ExpiredFields::Left);
+    }
+    proposal.note_events(outcome.events);
+    Ok(if is_complete { ExpiredFields::Removed } else { ExpiredFields::Left })
+}
+
+fn key_of(name: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&record_name::key_of(name))
+}

@@ -85,7 +85,7 @@ impl Drop for Lifecycle {
              nodes then count as a failure; keep the node, and call that method"
         );
         // The program may be ending now.
-        if let Some(Err(error)) = self.disk.upgrade().map(|disk| disk.checkpoint()) {
+        if let Some(Err(error)) = self.disk.upgrade().map(|disk| disk.make_durable()) {
             tracing::error!(%error, "the last writes of the dropped node are not forced to disk");
         }
         let (node, folder) = (self.node.clone(), Arc::clone(&self.folder));

@@ -524,12 +524,12 @@ impl Node {
         peering.transport().shutdown();
         // The logs repeat what a failure leaves in the tables, and no count is kept for such a bucket.
         view.buckets().for_each(|known| drop(known.bucket.checkpoint_tables()));
-        let checkpoint = local.stores.disk.checkpoint();
+        let flushed = local.stores.disk.make_durable();
         // A count includes the unlogged writes, so it is valid only once they are durable.
-        if checkpoint.is_ok() {
+        if flushed.is_ok() {
             view.buckets().for_each(|bucket| local.stores.keep_count(&bucket.bucket));
         }
-        match checkpoint {
+        match flushed {
             Err(error) if error.passes() => {
                 tracing::warn!(%error, "the operating system has the last writes, but they are not forced to disk");
                 Ok(())

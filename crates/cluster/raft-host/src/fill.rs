@@ -17,7 +17,7 @@ pub(crate) async fn run(shard: Arc<Shard>) {
     while !shard.has_ended() {
         shard.wake_filler.notified().await;
         // After a failure, the next tick begins again.
-        while checkpoint(&shard).await.is_ok() && fetch(&shard).await == Ok(true) {}
+        while make_durable(&shard).await.is_ok() && fetch(&shard).await == Ok(true) {}
     }
 }
 
@@ -37,11 +37,11 @@ pub(crate) async fn serve(
 }
 
 /// Makes the records durable if the replica waits for that, as before its log begins again.
-async fn checkpoint(shard: &Shard) -> Result<(), Error> {
-    let Some(applied) = shard.with(|replica, _| replica.begin_checkpoint())? else { return Ok(()) };
-    shard.host.local.stores.checkpoint().await?;
+async fn make_durable(shard: &Shard) -> Result<(), Error> {
+    let Some(applied) = shard.with(|replica, _| replica.state_to_make_durable())? else { return Ok(()) };
+    shard.host.local.stores.make_durable().await?;
     shard.with(|replica, _| {
-        replica.end_checkpoint(applied);
+        replica.note_durable(applied);
         Ok(())
     })
 }

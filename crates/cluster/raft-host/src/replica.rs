@@ -132,8 +132,8 @@ pub(crate) struct Replica {
     recovery: Recovery,
     last_doubt: Option<recovery::EndedDoubt>,
     /// The state that the last flush of the engine has made durable, as far as this replica knows.
-    checkpointed: Applied,
-    wants_checkpoint: bool,
+    durable: Applied,
+    wants_durability: bool,
     /// A range that differs from the leader's.
     differing: Option<RangeInclusive<Position>>,
     /// The keys of this range must be counted again once the records are whole.
@@ -404,8 +404,8 @@ impl Replica {
         match event {
             Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if self.has_split() => {}
             // A new log cannot repeat the changes that are only in memory. The leader sends this message again.
-            Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if !self.is_checkpointed() => {
-                self.request_checkpoint(ctx);
+            Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if !self.is_durable() => {
+                self.request_durability(ctx);
             }
             Event::NoticePauseEnded => self.input(Input::NoticePauseEnded),
             Event::Polled(answers) => self.input(Input::Polled(answers)),
@@ -436,7 +436,7 @@ impl Replica {
                 self.adopt_count(ctx);
                 self.tick_leader(ctx);
                 self.report_size(ctx);
-                if self.wants_checkpoint || self.range_to_fetch(ctx).is_some() {
+                if self.wants_durability || self.range_to_fetch(ctx).is_some() {
                     ctx.shard.wake_filler.notify_one();
                 }
             }

@@ -332,7 +332,7 @@ impl Shards {
         })
     }
 
-    /// Answers all requests that are left, refuses later ones, and saves the uses of keys. A checkpoint should follow.
+    /// Answers all requests that are left, refuses later ones, and saves the uses of keys. A flush of the engine should follow.
     pub fn stop(&self) {
         let stopped = Error::unavailable("the node has stopped; nothing was done: use another node");
         self.for_each(|shard| shard.end(stopped.clone()));

@@ -8,7 +8,7 @@
 //! a crash takes both back to the last flush.
 //!
 //! Invariant: the WAL has every entry after the flushed [`Applied`]. So applied entries leave the log only in an unlogged batch, or
-//! after a checkpoint.
+//! once their changes are durable.
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};

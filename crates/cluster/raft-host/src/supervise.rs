@@ -117,7 +117,7 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
             batch.gap(block_in_place(|| salvage_entries(store, local.stores.disk.as_ref(), ctx.bucket))?);
         }
         // Without its log, the changes of the last generation must be on disk.
-        local.stores.checkpoint().await?;
+        local.stores.make_durable().await?;
         local.stores.remove_range(Disk, store.places(), || true).await?;
     }
     let missing = (!is_founding).then(|| id.range());
@@ -162,11 +162,11 @@ async fn retire(shard: &Shard, view: &View, note: Option<Note>) -> Result<(), Er
             }
         }
         if stage == Stage::Ended {
-            local.stores.checkpoint().await?;
+            local.stores.make_durable().await?;
             generations.set(shard.id, Some(Note { generation, stage: Stage::Retired }))?;
         }
         local.stores.remove_range(Disk, shard.store.places(), || true).await?;
-        local.stores.checkpoint().await?;
+        local.stores.make_durable().await?;
         generations.set(shard.id, Some(Note { generation, stage: Stage::Removed }))?;
     }
     shard.lineage.own.send_modify(|own| own.is_retired = true);
@@ -231,7 +231,7 @@ async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>)
     }
     *lock(&shard.slot) = Slot::default();
     // The halves rely on its changes, which a start could not repeat any more.
-    host.local.stores.checkpoint().await?;
+    host.local.stores.make_durable().await?;
     host.generations.set(id, Some(Note { generation, stage: Stage::Retired }))
 }
 
@@ -295,5 +295,5 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
         known.bucket.publish_totals(*id.range().start(), None);
     }
     // A sync would leave out the records that entries have removed.
-    local.stores.checkpoint().await.map(|()| true)
+    local.stores.make_durable().await.map(|()| true)
 }

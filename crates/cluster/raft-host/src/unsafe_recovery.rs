@@ -63,7 +63,7 @@ pub(crate) async fn attempt(shard: Arc<Shard>) -> Result<(), Error> {
         term: heard.iter().map(|id| id.term).fold(highest(|own| own.term), u64::max),
         index: heard.iter().map(|id| id.index).fold(highest(|own| own.last), u64::max),
     };
-    // A leader may appear during the questions, or during the checkpoint.
+    // A leader may appear during the questions, or during the flush.
     let check_leaderless = |replica: &Replica| {
         let is_unchanged = replica.raft.log().last() == EntryId { term: before.1, index: before.0.last };
         if is_unchanged && shard.leader().is_none() && !replica.has_split() {
@@ -74,7 +74,7 @@ pub(crate) async fn attempt(shard: Arc<Shard>) -> Result<(), Error> {
     };
     shard.with(|replica, ctx| check_leaderless(replica).and_then(|()| replica.commit_alone(ctx)))?;
     // The new log cannot repeat the changes that are only in memory.
-    host.local.stores.checkpoint().await?;
+    host.local.stores.make_durable().await?;
     shard.with(|replica, ctx| {
         check_leaderless(replica)?;
         tracing::error!(

@@ -131,9 +131,9 @@ impl Stores {
     ///
     /// # Errors
     /// The flush has failed.
-    pub async fn checkpoint(&self) -> Result<(), Error> {
+    pub async fn make_durable(&self) -> Result<(), Error> {
         let disk = Arc::clone(&self.disk);
-        self.syncer.on_disk(move || disk.checkpoint()).await.map_err(stored)
+        self.syncer.on_disk(move || disk.make_durable()).await.map_err(stored)
     }
 
     async fn synced(&self, waiter: impl FnOnce(oneshot::Sender<()>) -> Waiter) -> Result<(), Error> {

@@ -350,7 +350,7 @@ impl Engine for DiskEngine {
         self.opened()?.records.log.move_mark()
     }
 
-    fn checkpoint(&self) -> Result<(), Error> {
+    fn make_durable(&self) -> Result<(), Error> {
         self.sync_marked()?;
         let open = self.opened()?;
         // A clean stop must not leave a due or an unfinished flush to the replay.
@@ -417,7 +417,7 @@ impl Engine for DiskEngine {
 impl Drop for DiskEngine {
     fn drop(&mut self) {
         // At this point no caller can handle a failure, and no acknowledgement depends on this step.
-        let _ = self.checkpoint();
+        let _ = self.make_durable();
     }
 }
 

@@ -79,7 +79,7 @@ pub trait Engine: Send + Sync + 'static {
     /// entries, but must not add any.
     ///
     /// Only a flush makes the batch durable. A crash leaves all batches up to the last flush, and only the logged ones after it.
-    /// So a logged write that depends on an unlogged one needs a [`Engine::checkpoint`] between them.
+    /// So a logged write that depends on an unlogged one needs a [`Engine::make_durable`] between them.
     ///
     /// # Errors
     /// As [`Engine::apply`].
@@ -150,7 +150,7 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`Engine::sync`].
-    fn checkpoint(&self) -> Result<(), Error> {
+    fn make_durable(&self) -> Result<(), Error> {
         self.sync_marked()
     }
 
@@ -255,8 +255,8 @@ macro_rules! forward_upkeep {
             self.$inner.sync_marked()
         }
 
-        fn checkpoint(&self) -> Result<(), Error> {
-            self.$inner.checkpoint()
+        fn make_durable(&self) -> Result<(), Error> {
+            self.$inner.make_durable()
         }
 
         fn unsynced_bytes(&self) -> u64 {

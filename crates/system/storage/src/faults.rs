@@ -341,7 +341,7 @@ impl Engine for FaultyEngine {
         self.sync_with(|history| history.sync(Stage::Marked))
     }
 
-    fn checkpoint(&self) -> Result<(), Error> {
+    fn make_durable(&self) -> Result<(), Error> {
         self.sync_with(History::flush)
     }
 
@@ -362,7 +362,7 @@ impl Engine for FaultyEngine {
     }
 
     fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
-        self.checkpoint()?;
+        self.make_durable()?;
         let is_lost = |at: &OwnedKey| part.places.contains(&(at.0, at.1));
         let lost: Vec<OwnedKey> = self.0.damaged.lock().extract_if(.., is_lost).collect();
         for (bucket, position, key) in &lost {

@@ -307,8 +307,8 @@ impl Engine for PackedEngine {
         self.engine.sync_marked()
     }
 
-    fn checkpoint(&self) -> Result<(), Error> {
-        self.engine.checkpoint()
+    fn make_durable(&self) -> Result<(), Error> {
+        self.engine.make_durable()
     }
 
     fn unsynced_bytes(&self) -> u64 {

@@ -62,12 +62,12 @@ impl Replica {
         if has_restarted {
             tracing::info!(shard = %ctx.shard.id, "the log of a replica begins again, so it fetches all records");
             self.kept_from = self.raft.log().base().index;
-            // A log begins again only after a checkpoint of all that it has applied.
+            // A log begins again only once all that it has applied is durable.
             assert!(
                 !self.table.is_dirty(),
                 "a later checkpoint would bring back the index of the former log"
             );
-            let before = self.checkpointed;
+            let before = self.durable;
             if self.missing.is_none() && before.id.index >= self.whole_at {
                 self.gap.after = before.totals.revision;
             }
@@ -77,9 +77,9 @@ impl Replica {
             self.whole_at = 0;
             self.last_images = 0;
             self.lose(ctx, ctx.range());
-            self.checkpointed = self.applied();
+            self.durable = self.applied();
             self.set_census(ctx, Census::unknown(ctx.shard.id));
-            self.unstored.applied(&self.checkpointed, &self.census);
+            self.unstored.applied(&self.durable, &self.census);
             stored_until = 0;
         }
         if std::mem::take(&mut self.is_state_changed) {
@@ -121,7 +121,7 @@ impl Replica {
             tracing::warn!(shard = %ctx.shard.id, index, "an applied entry is damaged, so the log begins after it");
             self.raft.skip_damage(index);
             // A start could not apply it again.
-            self.request_checkpoint(ctx);
+            self.request_durability(ctx);
         }
         found.ok().flatten()
     }

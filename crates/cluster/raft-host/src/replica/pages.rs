@@ -150,7 +150,7 @@ impl Replica {
         applied.inspect_err(|error| self.failure = Some(error.clone()))
     }
 
-    /// Makes this replica the only voter, with the records that it has. A checkpoint must have followed [`Replica::commit_alone`].
+    /// Makes this replica the only voter, with the records that it has. A flush of the engine must have followed [`Replica::commit_alone`].
     pub(crate) fn take_over_alone(
         &mut self,
         ctx: &ReplicaContext<'_>,

@@ -78,24 +78,24 @@ impl Replica {
     }
 
     /// Whether the records need no entry of the log after a crash.
-    pub(super) fn is_checkpointed(&self) -> bool {
-        self.checkpointed == self.applied()
+    pub(super) fn is_durable(&self) -> bool {
+        self.durable == self.applied()
     }
 
-    /// A checkpoint may take seconds, so it runs in the task that fetches pages.
-    pub(super) fn request_checkpoint(&mut self, ctx: &ReplicaContext<'_>) {
-        self.wants_checkpoint = true;
+    /// A flush of the engine may take seconds, so it runs in the task that fetches pages.
+    pub(super) fn request_durability(&mut self, ctx: &ReplicaContext<'_>) {
+        self.wants_durability = true;
         ctx.shard.wake_filler.notify_one();
     }
 
-    /// The state that a checkpoint of the engine would make durable, if the replica waits for one.
-    pub(crate) fn begin_checkpoint(&self) -> Result<Option<Applied>, Error> {
-        self.wants_checkpoint.then(|| self.checkpoint_table().map(|()| self.applied())).transpose()
+    /// The state that a flush of the engine would make durable, if the replica waits for one.
+    pub(crate) fn state_to_make_durable(&self) -> Result<Option<Applied>, Error> {
+        self.wants_durability.then(|| self.checkpoint_table().map(|()| self.applied())).transpose()
     }
 
-    pub(crate) fn end_checkpoint(&mut self, durable: Applied) {
-        self.checkpointed = durable;
-        self.wants_checkpoint = false;
+    pub(crate) fn note_durable(&mut self, durable: Applied) {
+        self.durable = durable;
+        self.wants_durability = false;
     }
 }
 

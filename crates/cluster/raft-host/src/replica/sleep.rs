@@ -23,7 +23,7 @@ impl Replica {
     /// Falls asleep, unless some work needs ticks.
     pub(super) fn fall_asleep(&self, ctx: &ReplicaContext<'_>) {
         let Some(sleep) = self.raft.sleep() else { return };
-        if self.wants_checkpoint || self.paused_ticks > 0 || self.range_to_fetch(ctx).is_some() {
+        if self.wants_durability || self.paused_ticks > 0 || self.range_to_fetch(ctx).is_some() {
             return;
         }
         let alarm = match &self.leader {

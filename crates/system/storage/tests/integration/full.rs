@@ -143,7 +143,7 @@ fn unlogged_writes_outlast_a_flush_that_finds_the_disk_full() {
     std::fs::write(&gap, noise(0, 150_000)).expect("written");
     disk.fill();
     std::fs::remove_file(gap).expect("removed");
-    assert!(matches!(engine.checkpoint(), Err(Error::Full { .. })));
+    assert!(matches!(engine.make_durable(), Err(Error::Full { .. })));
     (40..50).for_each(put_unlogged);
     disk.empty();
     until_writes_go_on(&engine);

@@ -36,7 +36,7 @@ impl Crashed {
         for index in 1..=LAST {
             revision = crashed.commit(index, revision);
             if index == FLUSHED {
-                crashed.disk.checkpoint().expect("the disk works");
+                crashed.disk.make_durable().expect("the disk works");
             }
         }
         crashed.disk.sync().expect("the disk works");
@@ -123,12 +123,12 @@ fn salvage_ends_before_a_damaged_entry() {
 }
 
 #[test]
-fn salvage_runs_again_after_a_failed_checkpoint() {
+fn salvage_runs_again_after_a_failed_flush() {
     let crashed = Crashed::new();
     crashed.disk.fail_with(Some(slipring_storage::Error::Stopped("a test".into())));
-    // The changes go to the memtable, so only the checkpoint meets the disk.
+    // The changes go to the memtable, so only the flush meets the disk.
     assert_eq!(crashed.salvage(), Ok(()));
-    assert!(crashed.disk.checkpoint().is_err());
+    assert!(crashed.disk.make_durable().is_err());
     crashed.disk.fail_with(None);
     crashed.disk.lose_power(0);
     crashed.assert_entries_up_to(FLUSHED);

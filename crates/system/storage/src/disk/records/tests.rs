@@ -39,8 +39,8 @@ impl Model {
         }
     }
 
-    fn checkpoint(&mut self, engine: &dyn Engine) {
-        engine.checkpoint().unwrap();
+    fn make_durable(&mut self, engine: &dyn Engine) {
+        engine.make_durable().unwrap();
         self.logged.clone_from(&self.visible);
     }
 }
@@ -78,7 +78,7 @@ fn folder() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-/// Ends the engine without a checkpoint, and starts another.
+/// Ends the engine without a flush, and starts another.
 fn kill(engine: DiskEngine, folder: &Path) -> DiskEngine {
     engine.health.stop(&Error::Stopped("killed".to_owned()));
     drop(engine);
@@ -108,7 +108,7 @@ fn only_a_crash_takes_unlogged_batches_and_only_since_the_last_flush() {
             let batches = engine.batches();
             let mut has_lost_writes = false;
             match rng.u8(..30) {
-                0 => model.checkpoint(&engine),
+                0 => model.make_durable(&engine),
                 1 | 2 => reopen_after_full_disk(&engine, rng.bool()),
                 3 => {
                     drop(engine);
@@ -142,7 +142,7 @@ fn simulated_disk_loses_the_same_batches() {
             model.logged.clone()
         };
         write_some(&mut model);
-        model.checkpoint(&engine);
+        model.make_durable(&engine);
         let proven = write_some(&mut model);
         engine.sync().unwrap();
         let synced = write_some(&mut model);

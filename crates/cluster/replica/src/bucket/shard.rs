@@ -20,9 +20,8 @@ use slipring_service::Cell;
 use slipring_service::keyspace::ShardRecord;
 use slipring_storage::{PackCache, Write};
 
-use super::records::live::Counts;
+use super::records::live::{Counts, Effect};
 use super::records::scan::{PieceSize, ShardPage};
-use super::write_set::Effect;
 use super::{RecordStore, Refusal};
 use crate::failure::stored;
 use uses::KeyUses;

@@ -12,14 +12,7 @@ use slipring_model::Position;
 use slipring_storage::PackCache;
 
 use super::changes::{BLANK, Changed, Form};
-use super::records::live::{Counts, Difference};
-
-/// The effect of one write on the counts of its partition.
-#[derive(Clone, Copy)]
-pub(crate) struct Effect {
-    pub(super) was: Counts,
-    pub(super) is: Counts,
-}
+use super::records::live::{Counts, Difference, Effect};
 
 /// The cache of a write that has read no pack. All such writes share it, so that none builds and drops its own.
 pub(super) static NO_PACKS: LazyLock<PackCache> = LazyLock::new(PackCache::default);

@@ -5,8 +5,8 @@
 use slipring_model::{Error, PartitionId, Position, planted, record_name};
 use slipring_tasks::lock;
 
-use crate::bucket::records::live::Counts;
-use crate::bucket::write_set::{Effect, WriteSet};
+use crate::bucket::records::live::{Counts, Effect};
+use crate::bucket::write_set::WriteSet;
 use crate::bucket::{Partition, QuorumReplica};
 use crate::budget::{Backlog, Budget, Class, PIECE_RECORDS};
 use crate::failure::stored;

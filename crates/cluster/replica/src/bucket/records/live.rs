@@ -59,6 +59,13 @@ impl Counts {
     }
 }
 
+/// The effect of one write on the counts of its partition.
+#[derive(Clone, Copy)]
+pub(crate) struct Effect {
+    pub(crate) was: Counts,
+    pub(crate) is: Counts,
+}
+
 /// The difference between a record and its successor. The new record is in the partition's scratch space.
 pub(crate) struct Difference {
     /// Bytes of the old record. 0 if there was none.

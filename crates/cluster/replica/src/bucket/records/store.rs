@@ -12,8 +12,8 @@ use slipring_storage::{PackCache, RecordKey, Write};
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
 
-use super::live::Difference;
-use crate::bucket::write_set::{Effect, NO_PACKS, WriteSet};
+use super::live::{Difference, Effect};
+use crate::bucket::write_set::{NO_PACKS, WriteSet};
 use crate::bucket::{Notes, Partition, RecordStore, decode};
 use crate::failure::stored;
 

@@ -22,7 +22,7 @@ use slipring_model::{BucketId, Position, planted};
 use slipring_storage::{Engine, Error, RecordKey, SpacedEngine, Write};
 use slipring_tasks::{lock, run_for};
 
-use crate::bucket::write_set::Effect;
+use super::live::Effect;
 pub(crate) use rows::{Name, Rows, Version};
 
 /// A checkpoint holds up its shard. Keys, unlike pages, seldom change twice before it, so more of them would gain nothing.

@@ -12,9 +12,9 @@ use smallvec::SmallVec;
 
 use super::splices::{Fetching, SpliceResolver};
 use crate::bucket::changes::{self, Changed};
+use crate::bucket::records::live::Effect;
 use crate::bucket::records::store::{Held, Sorted};
 use crate::bucket::records::table::{CountedChange, Name, Rows, ShardTable, StagedEntry, TableUsage};
-use crate::bucket::write_set::Effect;
 use crate::bucket::{Refusal, ShardState};
 use crate::failure::stored;
 

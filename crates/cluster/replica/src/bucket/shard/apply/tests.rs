@@ -181,7 +181,7 @@ fn run(seed: u64) -> Verdict {
             1 => replica.crash()?,
             2 => replica.scan()?,
             3 | 4 => replica.table().checkpoint().expect("the disk works"),
-            5 | 6 => replica.disk.checkpoint().expect("the disk works"),
+            5 | 6 => replica.disk.make_durable().expect("the disk works"),
             7..16 if let Some(step) = replica.in_flight.pop_front() => replica.commit(step),
             _ => replica.propose(rng)?,
         }

@@ -57,10 +57,12 @@ fn evicts_by_uses(layout: &Layout, bucket: BucketId) -> bool {
 
 /// The strong buckets, each with its number of shards.
 fn tables(view: &View) -> impl Iterator<Item = (BucketId, u8, &KeyUses)> {
-    view.layout.buckets().keys().filter_map(|id| {
-        let known = view.bucket(*id)?;
-        Some((*id, known.shards?, &*known.bucket.shard().uses))
-    })
+    view.layout.buckets().keys().filter_map(|id| table(view, *id).map(|(shards, uses)| (*id, shards, uses)))
+}
+
+fn table(view: &View, bucket: BucketId) -> Option<(u8, &KeyUses)> {
+    let known = view.bucket(bucket)?;
+    Some((known.shards?, &known.bucket.shard().uses))
 }
 
 /// Lets the tables follow the policies of a view, and divides the memory among them.
@@ -91,22 +93,34 @@ pub(crate) fn receive(shard: &Shard, list: &[u8]) {
 /// Sends the latest uses to the other replicas of their shards.
 pub(crate) fn share(host: &ShardHost) {
     let view = host.local.view();
-    for (bucket, of, uses) in tables(&view).filter(|(.., uses)| uses.has_unshared()) {
-        let lists = uses.take_unshared(of);
-        if !view.layout.has_used(ONE_ORDER_LEVEL) {
-            continue;
-        }
-        for (number, list) in (0..of).zip(lists) {
-            let shard = ShardId { bucket, number, of };
-            let Some(holders) = shard.holders(&view.layout) else { continue };
-            let replicas = holders.replicas.iter().chain(holders.target());
-            let nodes: BTreeSet<_> =
-                replicas.map(|replica| replica.node).filter(|node| *node != host.local.me).collect();
-            for part in list.chunks(MESSAGE_BYTES) {
-                let body = Body::Uses(Bytes::copy_from_slice(part));
-                for node in nodes.iter().filter(|node| host.local.peering.is_reachable(**node)) {
-                    host.send(*node, shard, &body);
-                }
+    tables(&view).for_each(|(bucket, ..)| share_bucket(host, &view, bucket));
+}
+
+/// Sends the uses that a transaction across shards has noted, if eviction depends on them. Its leaders know none of them, and a busy
+/// cache may replace all its keys before the next round.
+pub(crate) fn share_after_transaction(host: &ShardHost, bucket: BucketId) {
+    let view = host.local.view();
+    if evicts_by_uses(&view.layout, bucket) {
+        share_bucket(host, &view, bucket);
+    }
+}
+
+fn share_bucket(host: &ShardHost, view: &View, bucket: BucketId) {
+    let Some((of, uses)) = table(view, bucket).filter(|(_, uses)| uses.has_unshared()) else { return };
+    let lists = uses.take_unshared(of);
+    if !view.layout.has_used(ONE_ORDER_LEVEL) {
+        return;
+    }
+    for (number, list) in (0..of).zip(lists).filter(|(_, list)| !list.is_empty()) {
+        let shard = ShardId { bucket, number, of };
+        let Some(holders) = shard.holders(&view.layout) else { continue };
+        let replicas = holders.replicas.iter().chain(holders.target());
+        let nodes: BTreeSet<_> =
+            replicas.map(|replica| replica.node).filter(|node| *node != host.local.me).collect();
+        for part in list.chunks(MESSAGE_BYTES) {
+            let body = Body::Uses(Bytes::copy_from_slice(part));
+            for node in nodes.iter().filter(|node| host.local.peering.is_reachable(**node)) {
+                host.send(*node, shard, &body);
             }
         }
     }

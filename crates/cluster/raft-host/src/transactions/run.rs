@@ -22,9 +22,9 @@ use super::attempt::{Attempt, Committed, Failure, host_of};
 use super::moves;
 use crate::group::Group;
 use crate::host::ShardHost;
-
 use crate::replica::{STOP_PATIENCE, too_long};
 use crate::shard::{BucketShards, Shard, latest};
+use crate::uses;
 
 /// After its first miss, a run goes on for at most so many checks of its time, to find further ones.
 const GUESSING_CHECKS_MAX: u32 = 16 * 1024;
@@ -133,7 +133,10 @@ impl<'t> Transaction<'t> {
         loop {
             let attempt = self.next_attempt().await?;
             match self.attempt(attempt, group).await {
-                Ok(committed) => return Ok(committed),
+                Ok(committed) => {
+                    uses::share_after_transaction(self.host, self.first_shard().id.bucket);
+                    return Ok(committed);
+                }
                 Err(Failure::Final(error)) => return Err(error),
                 // Only a further run can have an effect, and that run finds a kill.
                 Err(Failure::Aborted) => group.set_between_runs(true),

@@ -103,24 +103,36 @@ REWRITES = {
 }
 
 
+def check_invalidations(clients, steps):
+    """Returns False if a change of the layout has invalidated all keys. The messages of that step may then arrive during any later one."""
+    writer, *readers = clients
+    for step in re.split(r"[;\n]\s*", steps):
+        for reader in readers:
+            reader.pipeline(["CLIENT", "TRACKING", "ON"], ["EXISTS", "@k"], ["EXISTS", "@marker"])
+            reader.invalidated.clear()
+        commands = [command.split() for command in step.lstrip("+").split(", ")]
+        writer.pipeline(["MULTI"], *commands, ["EXEC"], ["INCR", "@marker"])
+        expected = {"@marker", "@k"} if step.startswith("+") else {"@marker"}
+        for reader in readers:
+            while not expected <= reader.invalidated and "all" not in reader.invalidated:
+                assert reader.receive() == []
+            if "all" in reader.invalidated:
+                return False
+            assert reader.invalidated == expected, step[:80]
+    return True
+
+
 @pytest.mark.parametrize("subject", REWRITES)
 def test_replicas_invalidate_a_key_only_if_redis_does(cluster, redis_7_4, subject):
     number = strong.create(cluster, "tracked") if subject == "streams" else 0
     for ports, database in [([redis_7_4] * 2, 0), ([node.redis_port for node in cluster.nodes], number)]:
-        writer, *readers = clients = [Client(port, database, 3) for port in ports]
-        for client in clients:
-            client.tag = f"{{case{list(REWRITES).index(subject)}}}"
-        for step in re.split(r"[;\n]\s*", REWRITES[subject]):
-            for reader in readers:
-                reader.pipeline(["CLIENT", "TRACKING", "ON"], ["EXISTS", "@k"], ["EXISTS", "@marker"])
-                reader.invalidated.clear()
-            commands = [command.split() for command in step.lstrip("+").split(", ")]
-            writer.pipeline(["MULTI"], *commands, ["EXEC"], ["INCR", "@marker"])
-            expected = {"@marker", "@k"} if step.startswith("+") else {"@marker"}
-            for reader in readers:
-                # A change of the layout invalidates all keys.
-                while not expected <= reader.invalidated and "all" not in reader.invalidated:
-                    assert reader.receive() == []
-                assert reader.invalidated - {"all"} <= expected, (ports, step[:80])
-        for client in clients:
-            client.close()
+        for attempt in range(10):
+            clients = [Client(port, database, 3) for port in ports]
+            for client in clients:
+                client.tag = f"{{case{list(REWRITES).index(subject)}{attempt}}}"
+            is_checked = check_invalidations(clients, REWRITES[subject])
+            for client in clients:
+                client.close()
+            if is_checked:
+                break
+        assert is_checked, "the layout keeps changing"

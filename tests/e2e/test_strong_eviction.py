@@ -338,6 +338,19 @@ def test_fields_expire_by_themselves_and_cost_no_key(alone):
     assert db.dbsize() == 232 and db.hgetall("a") == {b"name": b"Ada"}
 
 
+def test_fields_expire_by_themselves_on_a_single_node_after_a_restart():
+    with running(1) as cluster:
+        _, db = limited(cluster, "noeviction")
+        cluster.nodes[0].terminate()
+        cluster.nodes[0].start()
+        fields = [f"token:{number}" for number in range(2000)]
+        db.hset("a", mapping={"name": "Ada", **dict.fromkeys(fields, "v" * 200)})
+        wait_until("the fields count", lambda: db.info("memory")["used_memory"] > 400_000)
+        db.execute_command("HPEXPIRE", "a", 1000, "FIELDS", len(fields), *fields)
+        wait_until("the fields are freed", lambda: db.info("memory")["used_memory"] < 50_000)
+        assert db.hgetall("a") == {b"name": b"Ada"}
+
+
 def fill_and_read_the_oldest(db):
     fill(db, "hot", 50)
     fill(db, "cold", 190)

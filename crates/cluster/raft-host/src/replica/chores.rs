@@ -92,12 +92,17 @@ impl Chores {
         if !doubts_own_clock(ctx) {
             self.new_ttls.clear();
         }
-        for _ in 0..limits::PAGE_RECORDS_MAX {
-            let Some(name) = self.new_ttls.take_due(proposal.now_ms()) else { return Ok(()) };
+        let mut expired = 0;
+        while expired < limits::PAGE_RECORDS_MAX
+            && let Some(name) = self.new_ttls.take_due(proposal.now_ms())
+        {
             proposal.expire(&name)?;
+            expired += 1;
         }
         // The next proposal removes the rest.
-        self.upkeep.tick();
+        if self.new_ttls.expire_fields(proposal)? || expired == limits::PAGE_RECORDS_MAX {
+            self.upkeep.tick();
+        }
         Ok(())
     }
 

@@ -5,7 +5,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use slipring_replica::Proposed;
+use slipring_model::Error;
+use slipring_replica::{Proposal, Proposed};
+
+use super::field_expiry::FieldExpiries;
 
 /// The memory for all shards of a bucket. Beyond it, the latest deadlines wait like old ones.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -16,6 +19,7 @@ pub(super) struct NewTtls {
     deadlines: BTreeSet<Deadline>,
     bytes: usize,
     bytes_max: usize,
+    fields: FieldExpiries,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +37,12 @@ impl Deadline {
 impl NewTtls {
     /// For a bucket with so many shards.
     pub(super) fn new(shards: u8) -> Self {
-        Self { deadlines: BTreeSet::new(), bytes: 0, bytes_max: BYTES_MAX / usize::from(shards) }
+        Self {
+            deadlines: BTreeSet::new(),
+            bytes: 0,
+            bytes_max: BYTES_MAX / usize::from(shards),
+            fields: FieldExpiries::default(),
+        }
     }
 
     /// Notes the changes of the next entry.
@@ -48,6 +57,19 @@ impl NewTtls {
                 self.insert(deadline(at_ms));
             }
         }
+        for (name, at_ms) in proposed.field_expiries.iter().filter(|(_, at_ms)| *at_ms > now_ms) {
+            self.fields.note(name, *at_ms);
+        }
+    }
+
+    /// Removes expired fields from the hashes in which a command has set a TTL. Returns whether some are left.
+    ///
+    /// # Errors
+    /// A record is damaged, or the disk is full.
+    pub(super) fn expire_fields(&mut self, proposal: &mut Proposal<'_>) -> Result<bool, Error> {
+        let now_ms = proposal.now_ms();
+        self.fields.expire_due(proposal, now_ms)?;
+        Ok(self.fields.is_behind(now_ms))
     }
 
     /// Takes the name of the record with the earliest deadline, if that has passed.
@@ -63,6 +85,7 @@ impl NewTtls {
     pub(super) fn clear(&mut self) {
         self.deadlines.clear();
         self.bytes = 0;
+        self.fields = FieldExpiries::default();
     }
 
     fn insert(&mut self, deadline: Deadline) {

@@ -37,6 +37,10 @@ const BAND_DIVISOR: usize = 8;
 /// its first read.
 const YOUNG_DIVISOR: usize = 5;
 const YOUNG_RANK: u64 = 1 << 63;
+/// Ranks are not renewed while the recent loss of a shard and the excess of all shards both exceed its size divided by this.
+const CALM_DIVISOR: u64 = 16;
+/// Each survey forgets the recent loss divided by this.
+const FORGETTING_DIVISOR: u64 = 8;
 /// Sampling earns credit, and each eviction spends this much.
 const CREDIT_PER_EVICTION: usize = 10 * CREDIT_PER_CANDIDATE;
 /// Any other record earns 1, which bounds the search where candidates are rare.
@@ -83,6 +87,8 @@ struct Ranking {
     bucket_kib: u64,
     /// A key that was written after this Unix millisecond is young.
     old_until_ms: u64,
+    /// The live bytes of the shard before its recent loss.
+    recent_bytes: u64,
 }
 
 #[derive(Default)]
@@ -158,10 +164,19 @@ impl Ranking {
         self.of(Position(0), &key)
     }
 
-    /// Begins a survey of a pool, in a bucket with this many bytes.
-    fn renew(&mut self, pool: &Pool, bucket_bytes: u64, now_ms: u64) {
+    /// Begins a survey of a pool.
+    ///
+    /// Renewal lowers the ranks of the keys that have survived. After a deep cut, they would all seem colder than the keys that other
+    /// shards have yet to report as evicted, and would leave in their place. So the ranks then stay until those reports have come.
+    fn renew(&mut self, pool: &Pool, limit: &SharedLimit, live_bytes: u64, now_ms: u64) {
+        let loss = self.recent_bytes.saturating_sub(live_bytes);
+        if loss.min(limit.excess(live_bytes)) > live_bytes / CALM_DIVISOR {
+            self.recent_bytes -= loss.div_ceil(FORGETTING_DIVISOR);
+            return;
+        }
+        self.recent_bytes = live_bytes;
         self.seed = xxh3_64_with_seed(&now_ms.to_le_bytes(), self.seed);
-        self.bucket_kib = 1 + bucket_bytes / 1024;
+        self.bucket_kib = 1 + limit.bucket_bytes(live_bytes) / 1024;
         if self.policy == Eviction::VolatileTtl {
             let mut times: Vec<_> = pool.known().map(|(_, key)| key.written_ms).collect();
             times.sort_unstable();
@@ -185,6 +200,7 @@ impl Evictor {
                 seed: shard.bucket.0.into(),
                 bucket_kib: 1,
                 old_until_ms: u64::MAX,
+                recent_bytes: 0,
             },
             pool: Pool::new(&shard.range(), keys_max),
             locked: Vec::new(),
@@ -492,7 +508,7 @@ impl Evictor {
         for (position, name) in doubted {
             self.judge(proposal, position, name)?;
         }
-        self.ranking.renew(&self.pool, limit.bucket_bytes(live_bytes), proposal.now_ms());
+        self.ranking.renew(&self.pool, limit, live_bytes, proposal.now_ms());
         self.pool.rank_again(|position, key| self.ranking.of(position, key));
         let tolerated =
             self.pool.in_order().nth(self.pool.len() / BAND_DIVISOR).filter(|_| !self.pool.is_whole());

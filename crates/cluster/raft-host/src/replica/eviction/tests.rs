@@ -399,6 +399,36 @@ impl Databases {
 }
 
 #[test]
+fn deep_cut_evicts_no_key_in_place_of_those_that_others_have_yet_to_report() {
+    for policy in Eviction::ALL.iter().copied().filter(|policy| *policy != Eviction::Never) {
+        let mut all = Databases::new(policy, 3);
+        for first in (0..900).step_by(10) {
+            for database in 0..3 {
+                all.write(database, |keys| {
+                    (first..first + 10)
+                        .try_for_each(|number| set(keys, &key(number), &[0; 100], Some(LATER_MS + number)))
+                });
+            }
+        }
+        let max_bytes = all.bytes() / 10;
+        all.set_limit(max_bytes);
+        all.tick(2);
+        // The next reports are late.
+        for database in [0, 1, 2].repeat(5) {
+            all.leaders[database].evictor.tick();
+            all.write(database, |_| Ok(()));
+        }
+        all.tick(10);
+        let sizes: Vec<_> = all.leaders.iter().map(|leader| leader.bytes).collect();
+        assert!(
+            (max_bytes * 8 / 10..=max_bytes).contains(&all.bytes()),
+            "{policy:?}: {sizes:?} of {max_bytes}"
+        );
+        assert!(sizes.iter().all(|bytes| *bytes > max_bytes / 8), "{policy:?}: {sizes:?} of {max_bytes}");
+    }
+}
+
+#[test]
 fn idle_database_makes_room_for_a_busy_one() {
     // Only the smaller databases fit their pools.
     for count in [300, 4_000] {

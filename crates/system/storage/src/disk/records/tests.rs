@@ -135,8 +135,9 @@ fn simulated_disk_loses_the_same_batches() {
         let engine = FaultyEngine::new();
         let mut model = Model::default();
         let mut rng = Rng::with_seed(seed);
+        // After more batches, the simulated disk would flush by itself.
         let mut write_some = |model: &mut Model| {
-            for _ in 0..8 {
+            for _ in 0..4 {
                 model.write(&engine, &mut rng);
             }
             model.logged.clone()
@@ -168,6 +169,7 @@ fn many_small_entries_make_a_flush_due() {
     let at = RecordKey { bucket: BUCKET, position: Position(0), key: b"hot" };
     while !open.records.tree.is_full() {
         engine.apply_unlogged(&[Write { at, record: None }]).unwrap();
+        engine.count_replay(1, 1);
         assert!(engine.batches() <= Some(125_000));
     }
 }

@@ -131,7 +131,7 @@ fn only_a_crash_takes_unlogged_batches_and_only_since_the_last_flush() {
 
 #[test]
 fn simulated_disk_loses_the_same_batches() {
-    for seed in 0..200 {
+    for seed in 0..400 {
         let engine = FaultyEngine::new();
         let mut model = Model::default();
         let mut rng = Rng::with_seed(seed);

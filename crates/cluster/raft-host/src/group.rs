@@ -53,6 +53,7 @@ impl Member {
             count += 1;
             commands += request.commands();
             has_write |= !request.is_read();
+            needs.is_blind &= request.ignores_values() && !request.is_read();
         }
         needs.weight = commands.max(needs.keys.len());
         (Self { pipeline, count: count.max(1), ran: 0, needs }, has_write)

@@ -1,7 +1,10 @@
 //! The lanes of a node: writes across shards that need a common key wait for each other, and then run as one [group](crate::group).
 //!
 //! A lane runs one group at a time, and claims the keys of that group. A request joins the lane that has claimed one of its keys, or
-//! else opens a new lane. So a hot key gathers its requests whatever else they name, and requests on different keys never wait.
+//! else opens a new lane. So a hot key gathers its requests whatever else they name, and requests on different keys do not wait.
+//!
+//! Blind writes are the exception once a node runs many at a time. They then gather in one lane whatever their keys are, because a
+//! transaction costs far more than a further command in it.
 //!
 //! Invariant: a lane exists exactly while a task runs its group. That task asks for the next group, so no request is left behind.
 
@@ -13,6 +16,8 @@ use slipring_replica::locks::Target;
 /// The weight of the first groups of a lane, and of its largest ones.
 const WINDOW_FIRST: usize = 128;
 const WINDOW_MAX: usize = 4096;
+/// Blind writes begin to gather once they run in this many lanes. A few clients keep their short latency.
+const BLIND_LANES_MAX: usize = 4;
 
 /// What a lane knows of a request.
 #[derive(Default)]
@@ -23,6 +28,8 @@ pub(crate) struct Needs {
     pub(crate) shards: u64,
     /// The number of its commands or of its keys, whichever is higher.
     pub(crate) weight: usize,
+    /// Whether it only writes, and looks at no value. It then needs one round, and cannot hold up the others of its group.
+    pub(crate) is_blind: bool,
     /// When half of its time is over, and when all of it.
     pub(crate) late_at: Moment,
     pub(crate) deadline: Moment,
@@ -44,6 +51,9 @@ pub(crate) struct Lanes<R> {
     open: BTreeMap<LaneId, Lane<R>>,
     claims: BTreeMap<Target, LaneId>,
     last_id: u64,
+    /// The lanes that blind writes have opened. If one of them gathers all blind writes, it is the only one here.
+    blind: Vec<LaneId>,
+    is_gathering: bool,
 }
 
 struct Lane<R> {
@@ -52,11 +62,18 @@ struct Lane<R> {
     /// The next group takes no further request beyond this weight. A group fetches the keys of all its requests, also of those that
     /// it then has no room for, so the window follows what the last group has achieved.
     window: usize,
+    has_moved: bool,
 }
 
 impl<R> Default for Lanes<R> {
     fn default() -> Self {
-        Self { open: BTreeMap::new(), claims: BTreeMap::new(), last_id: 0 }
+        Self {
+            open: BTreeMap::new(),
+            claims: BTreeMap::new(),
+            last_id: 0,
+            blind: Vec::new(),
+            is_gathering: false,
+        }
     }
 }
 
@@ -67,15 +84,24 @@ impl<R: AsRef<Needs>> Lanes<R> {
 
     /// Lets a request wait, or returns it with a new lane in which it must run now.
     pub(crate) fn enter(&mut self, request: R) -> Option<(LaneId, R)> {
-        let keys = &request.as_ref().keys;
-        if let Some(id) = keys.iter().find_map(|key| self.claims.get(key)) {
+        let Needs { keys, is_blind, .. } = request.as_ref();
+        if self.blind.len() >= BLIND_LANES_MAX {
+            self.blind.drain(..self.blind.len() - 1);
+            self.is_gathering = true;
+        }
+        let gathering = self.blind.last().filter(|_| *is_blind && self.is_gathering);
+        if let Some(id) = gathering.or_else(|| keys.iter().find_map(|key| self.claims.get(key))) {
             self.open.get_mut(id).expect("a claim ends with its lane").waiting.push(request);
             return None;
         }
         self.last_id += 1;
         let id = LaneId(self.last_id);
+        self.blind.extend(is_blind.then_some(id));
         self.claims.extend(keys.iter().map(|key| (*key, id)));
-        self.open.insert(id, Lane { claimed: keys.clone(), waiting: Vec::new(), window: WINDOW_FIRST });
+        self.open.insert(
+            id,
+            Lane { claimed: keys.clone(), waiting: Vec::new(), window: WINDOW_FIRST, has_moved: true },
+        );
         Some((id, request))
     }
 
@@ -91,11 +117,14 @@ impl<R: AsRef<Needs>> Lanes<R> {
         let least_window = if ended.left.is_empty() { lane.window } else { 1 };
         lane.window = (2 * ended.ran).clamp(least_window, WINDOW_MAX);
         lane.waiting.splice(..0, ended.left);
+        lane.has_moved = true;
 
         let prospects =
             |needs: &Needs| (needs.shards & leaderless, now >= needs.late_at, now >= needs.deadline);
         let Some(of_first) = lane.waiting.first().map(|first| prospects(first.as_ref())) else {
             self.open.remove(&id);
+            self.blind.retain(|other| *other != id);
+            self.is_gathering &= !self.blind.is_empty();
             return Vec::new();
         };
         let mut weight = 0;
@@ -115,13 +144,20 @@ impl<R: AsRef<Needs>> Lanes<R> {
         group
     }
 
-    /// Takes the requests that must wait no longer: their time is over, or no running group needs their keys.
+    /// Takes the requests that must wait no longer: their time is over, or no running group needs their keys. Blind writes stay in a
+    /// lane that has begun a group since the last call.
     pub(crate) fn take_due(&mut self, now: Moment) -> Vec<R> {
-        let is_due = |request: &mut R| {
-            let needs = (*request).as_ref();
-            now >= needs.deadline || !needs.keys.iter().any(|key| self.claims.contains_key(key))
-        };
-        self.open.values_mut().flat_map(|lane| lane.waiting.extract_if(.., is_due)).collect()
+        let mut due = Vec::new();
+        for lane in self.open.values_mut() {
+            let is_moving = std::mem::take(&mut lane.has_moved);
+            due.extend(lane.waiting.extract_if(.., |request| {
+                let needs = (*request).as_ref();
+                let may_stay = is_moving && needs.is_blind;
+                now >= needs.deadline
+                    || !may_stay && !needs.keys.iter().any(|key| self.claims.contains_key(key))
+            }));
+        }
+        due
     }
 }
 
@@ -148,6 +184,7 @@ mod tests {
             keys: keys.iter().copied().map(Target::Key).collect(),
             shards: keys.iter().fold(0, |all, key| all | 1 << (key % 8)),
             weight: keys.len(),
+            is_blind: false,
             late_at: LATE,
             deadline: OVER,
         };
@@ -184,6 +221,24 @@ mod tests {
             lanes.advance(id, ran(2), 0, NOW).is_empty() && lanes.advance(other, ran(2), 0, NOW).is_empty()
         );
         assert!(lanes.open.is_empty() && lanes.claims.is_empty());
+    }
+
+    #[test]
+    fn many_blind_writes_gather_on_any_keys_but_leave_a_stuck_lane() {
+        let blind = |key| Request(key, Needs { is_blind: true, ..request(&[key]).1 });
+        let mut lanes = Lanes::default();
+        let ids: Vec<_> = (1..=4).map(|key| lanes.enter(blind(key)).expect("a few do not wait").0).collect();
+        assert!((5..=7).all(|key| lanes.enter(blind(key)).is_none()));
+        assert!(lanes.enter(request(&[8])).is_some(), "a script does not wait for them");
+        assert!(lanes.take_due(NOW).is_empty());
+        assert!(lanes.advance(ids[0], ran(1), 0, NOW).is_empty());
+        assert_eq!(names(&lanes.advance(ids[3], ran(1), 0, NOW)), [5, 6, 7]);
+
+        assert!(lanes.enter(blind(9)).is_none());
+        assert!(lanes.take_due(NOW).is_empty());
+        assert_eq!(names(&lanes.take_due(NOW)), [9], "the group has taken a whole tick");
+        assert!(lanes.advance(ids[3], ran(3), 0, NOW).is_empty());
+        assert!(lanes.enter(blind(10)).is_some() && lanes.enter(blind(11)).is_some(), "the load is over");
     }
 
     #[test]

@@ -21,9 +21,10 @@ READS = {
 def bucket(request):
     """The ports of all nodes, and the number of a strong bucket."""
     nodes, shards = request.param
+    settings = [f"shards={shards}", "together=*1,*s|*h" if shards > 1 else "together="]
     cluster = Cluster(nodes, ("--request-timeout-ms", "30000"))
     try:
-        yield [node.redis_port for node in cluster.nodes], strong.create(cluster, "random", f"shards={shards}")
+        yield [node.redis_port for node in cluster.nodes], strong.create(cluster, "random", *settings)
     finally:
         cluster.close()
 

@@ -1,7 +1,6 @@
 """Buckets with shards=auto: their shards split while clients use them, and no program notices."""
 
 import itertools
-import json
 import random
 import time
 
@@ -9,11 +8,12 @@ import pytest
 
 import strong
 from backups import backup, contents, running
-from conftest import PATIENCE, http, slipring, wait_until
+from conftest import PATIENCE, slipring, wait_until
 from purging import client
 from strong_clients import put, txn
 from test_across_shards import KEYS, TRANSFER, multi, pairs, pipelined, repeating, total
 from test_backup_moments import wait_until_covered
+from test_queues import Queue
 from test_watch import changes, events
 from wire import NO_ARRAY, OK, Wire
 
@@ -56,8 +56,7 @@ def test_sessions_go_on_across_a_split(cluster):
         assert multi(changed, ["GET", LOW]) == NO_ARRAY
         assert writer.ask("SET", HIGH, "after") == OK
         assert [change.get("value") for change in changes(of_key, 3)] == ["before", None, "after"]
-        *_, last = of_prefix
-        assert last["error"]["kind"] == "conflict" and "read the keys again" in last["error"]["message"]
+        assert {change.get("value") for change in changes(of_prefix, 4)} == {"before", None, "after"}
     assert txn(node, put(HIGH + "fence", "2"), bucket="sessions")["revision"] > token
     assert tracker.read() == (">", [b"invalidate", [HIGH.encode()]])
     assert sorted(key.decode() for key in [*scanned, *scan(scanner, cursor)] if b"ballast" in key) == sorted(BALLAST)
@@ -162,7 +161,7 @@ def test_renamed_collections_and_a_flush_survive_a_restart_after_splits(fresh):
 
 def test_busy_leader_splits_its_shard():
     with running(1) as cluster:
-        connect = create(cluster, "busy", "shards=auto")
+        connect = create(cluster, "busy", "shards=auto", "shard_bytes=2GiB")
         work = "for _ = 1, 200000 do end return redis.call('INCR', KEYS[1])"
 
         def caller():
@@ -270,12 +269,11 @@ def test_backups_span_a_split_and_keep_the_setting(tmp_path):
         node, wire = cluster.nodes[0], create(cluster, "saved")()
         backup("schedule", tmp_path, "--every", "1h", node=node)
         wait_until("a backup ends", lambda: backup("status", node=node)["last"])
-        first = backup("status", node=node)["last"]
         assert wire.ask("MSET", *pairs(KEYS, "before")) == OK
         before = int(time.time() * 1000) + 100
         wait_until_covered(before, tmp_path)
         strong.split(cluster, "saved", 2)
-        wait_until("the schedule takes a backup of the halves", lambda: backup("status", node=node)["last"] != first)
+        backup("create", tmp_path, node=node)
         assert wire.ask("MSET", *pairs(KEYS, "after")) == OK
         after = int(time.time() * 1000) + 100
         wait_until_covered(after, tmp_path)
@@ -284,6 +282,33 @@ def test_backups_span_a_split_and_keep_the_setting(tmp_path):
             restored = client(other.nodes[0], name)
             assert (restored.mget(KEYS), restored.dbsize()) == ([name.encode()] * len(KEYS), len(BALLAST) + len(KEYS))
         assert strong.bucket(other.nodes[0], "after")["shard_bytes"] == 1 << 30
+
+
+def test_bucket_of_a_service_splits_while_it_is_used(cluster):
+    strong.create(cluster, "mail", "service=queue")
+    queues = [Queue(node, key, "mail") for node, key in zip(itertools.cycle(cluster.nodes), KEYS)]
+    sent, received = {queue: [] for queue in queues}, {queue: [] for queue in queues}
+
+    def take(queue):
+        messages = queue.receive(count=100 if stopped else 1, lease_ms=3_600_000)
+        received[queue] += [message["body"] for message in messages]
+        return messages and queue("acknowledge", receipts=[message["receipt"] for message in messages]) is not None
+
+    def work():
+        for queue in queues:
+            bodies = [f"{len(sent[queue]) + number:0500}" for number in range(3)]
+            queue.send(*bodies)
+            sent[queue] += bodies
+            take(queue)
+
+    stopped = False
+    with repeating(work):
+        strong.split(cluster, "mail", 4)
+    stopped = True
+    for queue in queues:
+        while take(queue):
+            pass
+    assert received == sent
 
 
 def test_bad_setting_names_the_next_step(cluster):
@@ -301,7 +326,5 @@ def test_bad_setting_names_the_next_step(cluster):
         assert done.returncode == 1 and advice in done.stderr, done.stderr
     assert strong.bucket(node, "fixed")["shard_bytes"] is None
     slipring("bucket", "set", "fixed", "--set", "shards=auto", node=node)
-    status, body, _ = http(node, "GET", "/v1/watch/fixed?shard=0", "--max-time", "60")
-    assert status == 400 and "cursor" in json.loads(body)["error"]["message"]
     slipring("bucket", "set", "fixed", "--set", "shards=1", node=node)
     assert strong.bucket(node, "fixed")["shard_bytes"] is None

@@ -132,7 +132,9 @@ def first_difference(ours, theirs, seed, count):
 @pytest.mark.parametrize("shards", [1, 8])
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_random_commands_reply_as_redis_does(cluster, redis_7_4, protocol, shards):
-    number = strong.create(cluster, f"random{protocol}-{shards}", f"shards={shards}")
+    # These rules move many of the keys, which must change no reply.
+    together = "*1,*a|*2" * (protocol == 3)
+    number = strong.create(cluster, f"random{protocol}-{shards}", f"shards={shards}", f"together={together}")
     ours, theirs = [Wire(cluster.nodes[0].redis_port, number, protocol)], Wire(redis_7_4, 0, protocol)
     for seed in range(12 * protocol, 12 * protocol + 12):
         assert first_difference(ours, theirs, seed, 400) is None

@@ -126,6 +126,7 @@ pub mod names {
 
 /// The choices in a [`BucketPolicy`], and the id of a bucket.
 pub mod policy {
+    pub use slipring_model::Together;
     pub use slipring_model::bucket::{
         BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull,
         QuorumMode, ReadMode, ReplicaCount, Replication,

@@ -2,8 +2,11 @@
 //!
 //! They use `MULTI`, `WATCH`, scripts with undeclared keys, single commands and pipelines. The faults are those of a strong run, and
 //! the rule is that of `cycles`. In a run with [`Shards::Auto`], the bucket begins with one or two shards, which split as it fills.
+//! Some seeds also keep lists together by a rule, and some watch counters through those splits.
 
 #![expect(clippy::indexing_slicing, reason = "a client indexes only what it has just made")]
+
+mod watcher;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use crate::run::{Options, course, run_each, run_world};
 use crate::violation::Violation;
 use crate::workload::redis::Redis;
 use crate::world::{Size, World};
+use watcher::Watcher;
 
 /// Between two transactions of one client, in milliseconds.
 const REST_MS: Range<u64> = 1..60;
@@ -71,6 +75,7 @@ struct Client {
     all: Arc<Clients>,
     guest: GuestClient,
     redis: Redis,
+    watcher: Watcher,
 }
 
 /// Runs one seed, perhaps with a planted bug. The same arguments give the same report.
@@ -136,12 +141,15 @@ impl Clients {
 impl Client {
     fn new(all: Arc<Clients>, guest: GuestClient) -> Self {
         let redis = Redis::new(guest.node.clone(), guest.name.clone(), Arc::clone(&guest.workload));
-        Self { all, guest, redis }
+        Self { all, guest, redis, watcher: Watcher::default() }
     }
 
     async fn act(&mut self) {
         if self.all.shards == Shards::Auto {
             self.provoke_split().await;
+            if self.all.seed % 6 == 0 {
+                self.count_and_watch().await;
+            }
         }
         match self.guest.rng.u8(..10) {
             0..4 => {
@@ -180,6 +188,14 @@ impl Client {
             {
                 self.guest.journal.count("lists rebuilt", 1);
             }
+        }
+    }
+
+    async fn count_and_watch(&mut self) {
+        let counter = format!("{}{}", watcher::PREFIX, self.guest.rng.u64(..LISTS));
+        self.ask(&[words(&["INCR", &counter])]).await;
+        if let Err(story) = self.watcher.read(&mut self.guest).await {
+            self.all.broken.lock().get_or_insert((self.guest.journal.now_ms(), story));
         }
     }
 
@@ -359,7 +375,9 @@ impl Guest for Clients {
         let reads = if self.seed % 4 >= 2 { ReadMode::Lease } else { ReadMode::Quorum };
         let shards =
             if self.shards == Shards::Auto { 1 << (self.seed % 3 / 2) } else { 2 << (self.seed % 3) };
-        BucketPolicy::strong().with_shards(shards).with_reads(reads)
+        let together = if self.seed % 5 == 2 { "*1|*2,*3" } else { "" };
+        let together = together.parse().expect("the rules are valid");
+        BucketPolicy::strong().with_shards(shards).with_reads(reads).with_together(together)
     }
 
     fn work(self: Arc<Self>, guest: GuestClient) -> BoxFuture<'static, ()> {

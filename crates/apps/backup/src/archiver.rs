@@ -5,23 +5,28 @@
 //!
 //! The archiver reads the next entries while an [`Upload`] stores the previous ones.
 //!
+//! After a split, it reads the parents to their ends, and the next segment has their halves.
+//!
 //! Invariant: the log of a shard has no gap within a segment, and the shard hears only of entries that the stored segment names.
+
+mod shard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use slipring_model::BucketId;
-use slipring_node::backup::{Backlog, LogReader, Step};
+use slipring_node::backup::{LogHold, LogReader};
 use slipring_ring::{BucketEntry, Layout, RewindStage};
 
 use crate::archive::{Archive, SEGMENT_INDEX, SEGMENTS};
 use crate::blobs;
-use crate::cluster::{Progress, Session};
+use crate::cluster::{Progress, Session, ShardName};
 use crate::error::Error;
 use crate::files::FILE_BYTES;
 use crate::follow::{COMMIT_MS, LogFollower};
 use crate::manifest::{Content, Log, Manifest, Part, SavedBucket, Summary, next_id};
 use crate::upload::{BatchLimit, Upload};
+use shard::{ArchivedShard, ShardState};
 
 /// The longest time between two writes of the segment.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(10);
@@ -33,16 +38,12 @@ const SEGMENT_TIME: Duration = Duration::from_secs(3_600);
 /// The delay after a round that has found no entry, and after one that has read them all.
 const IDLE_DELAY: Duration = Duration::from_secs(1);
 const BUSY_DELAY: Duration = Duration::from_millis(100);
-/// A shard that has failed is left out for so many times the duration of its attempt, so that the other shards keep up.
-const FAILURE_DELAY_FACTOR: u32 = 10;
 /// The least milliseconds between backups that gaps cause. Each adds to the load of a target that is already too slow.
 const GAP_BACKUP_MS: u64 = 300_000;
 /// The longest time for reading the rest of the logs after the end of a schedule.
 const DRAIN_TIME: Duration = Duration::from_secs(30);
 /// A shard counts as unreadable after this time, which outlasts an election.
 const UNREAD_TIME: Duration = Duration::from_secs(5);
-/// A shard counts as slowed for so long after its backlog was large, because each commit relieves it for a moment.
-const SLOWED_TIME: Duration = Duration::from_secs(20);
 
 /// The buckets that can be restored to a moment.
 pub(crate) fn archived_buckets(layout: &Layout) -> BTreeMap<BucketId, BucketEntry> {
@@ -77,7 +78,7 @@ pub(crate) struct Archiver<'a> {
     /// In the order of the segment's parts.
     shards: Vec<ArchivedShard>,
     /// The running commit, and the reports that the shards get after it.
-    upload: Option<(Upload, Vec<Step>)>,
+    upload: Option<(Upload, Vec<(ShardName, LogHold)>)>,
     batch_limit: BatchLimit,
     bytes_per_second: u64,
     commit_interval: Duration,
@@ -86,84 +87,6 @@ pub(crate) struct Archiver<'a> {
     committed_at: Instant,
     /// Whether a log has begun that no commit has yet.
     has_new_log: bool,
-}
-
-struct ArchivedShard {
-    bucket: BucketId,
-    number: u8,
-    state: ShardState,
-    retry_at: Instant,
-    /// Whether the last round has left entries unread.
-    is_behind: bool,
-    /// All writes that were acknowledged before this moment have been read.
-    caught_up_at: Option<Instant>,
-    /// Whether its bucket is set aside, and the last round has read the end of its log.
-    has_ended: bool,
-    /// The mean size of the entries that were read last.
-    entry_bytes: u64,
-    slowed_until: Option<Instant>,
-    /// Since when it cannot be read, and the last cause.
-    failure: Option<(Instant, String)>,
-}
-
-impl ArchivedShard {
-    fn new(bucket: BucketId, number: u8, state: ShardState) -> Self {
-        Self {
-            bucket,
-            number,
-            state,
-            retry_at: Instant::now(),
-            is_behind: false,
-            caught_up_at: None,
-            has_ended: false,
-            entry_bytes: 0,
-            slowed_until: None,
-            failure: None,
-        }
-    }
-
-    fn follower(&self) -> Option<&LogFollower> {
-        if let ShardState::Following(follower) = &self.state { Some(follower) } else { None }
-    }
-
-    fn note_failure(&mut self, began: Instant, error: &Error) {
-        self.retry_at = Instant::now() + began.elapsed() * FAILURE_DELAY_FACTOR;
-        let since = self.failure.take().map_or(began, |(since, _)| since);
-        self.failure = Some((since, error.to_string()));
-    }
-
-    /// Estimates the backlog by which the leader of the shard slows its writers. `stored` is the log in the target, and
-    /// the archiver has `waited` for the target since it looked at the shard.
-    fn note_backlog(&mut self, stored: &Log, shards: u8, waited: Duration) {
-        let ShardState::Following(follower) = &self.state else { return };
-        if let Some(entry_bytes) = follower.unreported_bytes.checked_div(follower.unreported_entries) {
-            self.entry_bytes = entry_bytes;
-        }
-        let entries = follower.newest.index.saturating_sub(stored.last.index);
-        if entries == 0 || stored.until_ms == 0 {
-            return;
-        }
-        let span_ms = follower.newest.time_ms.saturating_sub(stored.until_ms) + waited.as_millis() as u64;
-        // The throttle keeps the backlog near its limit, so the estimate has a margin.
-        let raised = |amount: u64| amount.saturating_add(amount / 4);
-        let backlog = Backlog {
-            bytes: raised(entries.saturating_mul(self.entry_bytes)),
-            entries: raised(entries),
-            span_ms: raised(span_ms),
-        };
-        if backlog.slows_writers(LogReader::Schedule, shards) {
-            self.slowed_until = Some(Instant::now() + SLOWED_TIME);
-        }
-    }
-}
-
-#[expect(clippy::large_enum_variant, reason = "nearly every shard is followed")]
-enum ShardState {
-    /// No segment has its log.
-    New,
-    Following(LogFollower),
-    /// The shard has dropped entries that the archive lacks.
-    AfterGap,
 }
 
 /// The result of reading one shard.
@@ -191,10 +114,9 @@ impl<'a> Archiver<'a> {
         for saved in &content.buckets {
             let bucket = BucketId(saved.number);
             for (number, part) in (0..=u8::MAX).zip(&saved.parts) {
-                let Some(log) = part.log.clone() else { continue };
-                let state =
-                    ShardState::Following(LogFollower::resume(bucket, number, LogReader::Schedule, log));
-                shards.push(ArchivedShard::new(bucket, number, state));
+                let name = ShardName { bucket, number, of: saved.parts.len() as u8 };
+                let resume = |log| ShardState::Following(LogFollower::resume(name, LogReader::Schedule, log));
+                shards.push(ArchivedShard::new(name, part.log.clone().map_or(ShardState::New, resume)));
             }
         }
         let summary = Summary::new(next_id(catalogue.now_ms, &ids), &catalogue, archive.key.as_ref());
@@ -233,7 +155,7 @@ impl<'a> Archiver<'a> {
         if has_same_labels {
             self.segment.summary.seen_ms = Some(now_ms());
         } else if !has_same_buckets {
-            self.close(|shard| !layout.buckets().contains_key(&shard.bucket));
+            self.close(|shard| !layout.buckets().contains_key(&shard.name.bucket));
         }
         let shard_count = self.shards.len();
         let behind_count = self.shards.iter().filter(|shard| shard.is_behind).count();
@@ -254,16 +176,15 @@ impl<'a> Archiver<'a> {
             }
         }
         for shard in &mut self.shards {
-            shard.has_ended = is_set_aside(layout, shard.bucket) && shard.caught_up_at >= Some(began);
+            shard.has_ended = is_set_aside(layout, shard.name.bucket) && shard.caught_up_at >= Some(began);
         }
         self.close(|shard| shard.has_ended);
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
         let is_over = !broken.is_empty()
-            || !self.split_buckets(layout).is_empty()
+            || !self.drained_buckets().is_empty()
             || !has_same_labels
             // A restore finds the size limit of its moment in the history of a segment.
             || layout.limits_changed_in() > self.segment.summary.epoch
-
             || !numbers.eq(self.wanted_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
             || self.began_at.elapsed() >= SEGMENT_TIME;
@@ -287,13 +208,17 @@ impl<'a> Archiver<'a> {
         now_ms: &dyn Fn() -> u64,
         progress: &mut dyn Progress,
     ) -> Result<Progressed, Error> {
-        let split = self.split_buckets(layout);
         let began = Instant::now();
         let Some(shard) = self.shards.get_mut(index).filter(|shard| shard.retry_at <= began) else {
             return Ok(Progressed::Idle);
         };
+        let is_outgrown = shard.is_outgrown(layout);
         let ShardState::Following(follower) = &mut shard.state else {
-            match LogFollower::begin(&mut self.session, shard.bucket, shard.number, LogReader::Schedule) {
+            if is_outgrown {
+                shard.is_drained = true;
+                return Ok(Progressed::CaughtUp);
+            }
+            match LogFollower::begin(&mut self.session, shard.name, LogReader::Schedule) {
                 Ok(follower) => {
                     let earliest_ms = match (&shard.state, layout.backups().scheduled_ms) {
                         (ShardState::AfterGap, Some(last_ms)) => last_ms.min(now_ms()) + GAP_BACKUP_MS,
@@ -315,11 +240,8 @@ impl<'a> Archiver<'a> {
             Ok(true) => Progressed::CaughtUp,
             Ok(false) => Progressed::Behind,
             Err(error) if error.is_conflict() => {
-                // A split ends the logs of all its shards, and the next backup is the remedy.
-                if !split.contains(&shard.bucket) {
-                    progress
-                        .warn(&format!("the archived log of bucket {} has a gap: {error}", shard.bucket.0));
-                }
+                let bucket = shard.name.bucket.0;
+                progress.warn(&format!("the archived log of bucket {bucket} has a gap: {error}"));
                 Progressed::Gap
             }
             Err(error @ Error::Cluster(_)) => {
@@ -332,7 +254,8 @@ impl<'a> Archiver<'a> {
         shard.failure = None;
         shard.is_behind = matches!(progressed, Progressed::Behind);
         if matches!(progressed, Progressed::Idle | Progressed::CaughtUp) {
-            shard.caught_up_at = Some(began);
+            shard.is_drained = is_outgrown;
+            shard.caught_up_at = (!is_outgrown).then_some(began);
         }
         Ok(progressed)
     }
@@ -340,21 +263,17 @@ impl<'a> Archiver<'a> {
     /// The buckets of the next segment. One that is set aside stays until the end of its log is read.
     fn wanted_buckets(&self, layout: &Layout) -> BTreeMap<BucketId, BucketEntry> {
         let unread = self.shards.iter().filter(|shard| shard.follower().is_some() && !shard.has_ended);
-        let set_aside = unread.map(|shard| shard.bucket).filter(|bucket| is_set_aside(layout, *bucket));
+        let set_aside = unread.map(|shard| shard.name.bucket).filter(|bucket| is_set_aside(layout, *bucket));
         let mut buckets = archived_buckets(layout);
         buckets.extend(set_aside.filter_map(|bucket| Some((bucket, layout.buckets().get(&bucket)?.clone()))));
         buckets
     }
 
-    /// The buckets whose shards have split since the segment began. The logs of the new shards need a new backup.
-    fn split_buckets(&self, layout: &Layout) -> Vec<BucketId> {
-        let has_split = |saved: &&SavedBucket| {
-            layout
-                .buckets()
-                .get(&BucketId(saved.number))
-                .is_some_and(|entry| entry.policy.shards != saved.policy.shards)
-        };
-        self.segment.content.buckets.iter().filter(has_split).map(|saved| BucketId(saved.number)).collect()
+    /// The buckets whose shards have split, and were all read to their ends.
+    fn drained_buckets(&self) -> Vec<BucketId> {
+        let buckets = self.shards.chunk_by(|one, other| one.name.bucket == other.name.bucket);
+        let drained = buckets.filter(|shards| shards.iter().all(|shard| shard.is_drained));
+        drained.filter_map(|shards| Some(shards.first()?.name.bucket)).collect()
     }
 
     fn followers(&self) -> impl Iterator<Item = &LogFollower> {
@@ -371,14 +290,14 @@ impl<'a> Archiver<'a> {
         for saved in &self.segment.content.buckets {
             for (part, shard) in saved.parts.iter().zip(&mut shards) {
                 if let Some(stored) = &part.log {
-                    shard.note_backlog(stored, saved.policy.shards.unwrap_or(1), waited);
+                    shard.note_backlog(stored, waited);
                 }
             }
         }
     }
 
     pub(crate) fn pace(&self) -> Pace {
-        let slowed = self.shards.iter().filter_map(|shard| Some((shard.bucket, shard.slowed_until?)));
+        let slowed = self.shards.iter().filter_map(|shard| Some((shard.name.bucket, shard.slowed_until?)));
         Pace { slowed: slowed.collect(), bytes_per_second: self.bytes_per_second }
     }
 
@@ -391,7 +310,7 @@ impl<'a> Archiver<'a> {
     pub(crate) fn unread(&self) -> Vec<(BucketId, String)> {
         let lasting = |shard: &ArchivedShard| {
             let (_, cause) = shard.failure.as_ref().filter(|(since, _)| since.elapsed() >= UNREAD_TIME)?;
-            Some((shard.bucket, cause.clone()))
+            Some((shard.name.bucket, cause.clone()))
         };
         self.shards.iter().filter_map(lasting).collect()
     }
@@ -406,7 +325,12 @@ impl<'a> Archiver<'a> {
         self.archive.target.check_exists()?;
         let began = Instant::now();
         self.round(layout, now_ms, progress)?;
-        while self.shards.iter().any(|shard| shard.is_behind) {
+        // The halves of a split are read for the first time in the round after it.
+        let has_rest = |shard: &ArchivedShard| {
+            shard.is_behind
+                || shard.follower().is_some() && shard.failure.is_none() && shard.caught_up_at.is_none()
+        };
+        while self.shards.iter().any(has_rest) {
             if began.elapsed() >= DRAIN_TIME {
                 progress.warn("the archive of logs ends before the last writes; take a backup");
                 break;
@@ -431,23 +355,24 @@ impl<'a> Archiver<'a> {
     }
 
     /// Whether it has read the writes to a bucket that were acknowledged before a moment. [`Self::commit`] stores them.
-    pub(crate) fn has_read(&self, bucket: BucketId, moment: Instant) -> bool {
-        let shards = self.shards.iter().filter(|shard| shard.bucket == bucket);
+    pub(crate) fn has_read(&self, layout: &Layout, bucket: BucketId, moment: Instant) -> bool {
+        let shards = self.shards.iter().filter(|shard| shard.name.bucket == bucket);
         // A restore ends at the last moment that all shards cover, and that lags behind their entries.
         let covered_at = moment + Duration::from_millis(COMMIT_MS);
-        shards.map(|shard| shard.caught_up_at).min().flatten() >= Some(covered_at)
+        shards.map(|shard| shard.caught_up_at.filter(|_| !shard.is_outgrown(layout))).min().flatten()
+            >= Some(covered_at)
     }
 
     /// Whether the segment has a bucket.
     pub(crate) fn has(&self, bucket: BucketId) -> bool {
-        self.shards.iter().any(|shard| shard.bucket == bucket)
+        self.shards.iter().any(|shard| shard.name.bucket == bucket)
     }
 
     /// The buckets whose logs it follows in all shards.
     pub(crate) fn followed(&self) -> BTreeSet<BucketId> {
-        let mut buckets: BTreeSet<BucketId> = self.shards.iter().map(|shard| shard.bucket).collect();
+        let mut buckets: BTreeSet<BucketId> = self.shards.iter().map(|shard| shard.name.bucket).collect();
         for shard in self.shards.iter().filter(|shard| shard.follower().is_none()) {
-            buckets.remove(&shard.bucket);
+            buckets.remove(&shard.name.bucket);
         }
         buckets
     }
@@ -493,7 +418,7 @@ impl<'a> Archiver<'a> {
             let ShardState::Following(follower) = &mut shard.state else { continue };
             let (own, report) = follower.take_contents();
             contents.extend(own.into_iter().map(|content| (index, content)));
-            reports.push(report);
+            reports.push((shard.name, report));
             let files = part.log.take().map(|stored| stored.files).unwrap_or_default();
             part.log = Some(Log { files, ..follower.log.clone() });
         }
@@ -513,8 +438,8 @@ impl<'a> Archiver<'a> {
             self.note_backlogs(began.elapsed());
         }
         self.segment.content.buckets = uploaded.segment.content.buckets;
-        for report in &reports {
-            self.session.tell(report);
+        for (shard, report) in reports {
+            self.session.hold(shard, report);
         }
         Ok(())
     }
@@ -530,22 +455,27 @@ impl<'a> Archiver<'a> {
 
     fn begin_segment(&mut self, layout: &Layout, now_ms: u64) -> Result<(), Error> {
         let wanted = self.wanted_buckets(layout);
-        let split = self.split_buckets(layout);
-        self.shards.retain(|shard| !split.contains(&shard.bucket));
-        let mut known: BTreeMap<_, _> =
-            self.shards.drain(..).map(|shard| ((shard.bucket, shard.number), shard)).collect();
+        let drained = self.drained_buckets();
+        let mut parents: Vec<_> =
+            self.shards.extract_if(.., |shard| drained.contains(&shard.name.bucket)).collect();
+        let mut known = BTreeMap::<BucketId, Vec<ArchivedShard>>::new();
+        for shard in self.shards.drain(..).chain(parents.iter().flat_map(ArchivedShard::halves)) {
+            known.entry(shard.name.bucket).or_default().push(shard);
+        }
         self.segment.content.buckets.clear();
-        for (bucket, entry) in wanted {
-            for number in 0..entry.policy.shards.unwrap_or(1) {
-                let new = || ArchivedShard::new(bucket, number, ShardState::New);
-                let mut shard = known.remove(&(bucket, number)).unwrap_or_else(new);
+        for (bucket, mut entry) in wanted {
+            let of = entry.policy.shards.unwrap_or(1);
+            let new = |number| ArchivedShard::new(ShardName { bucket, number, of }, ShardState::New);
+            let mut shards = known.remove(&bucket).unwrap_or_else(|| (0..of).map(new).collect());
+            for shard in &mut shards {
                 if let ShardState::Following(LogFollower { log, .. }) = &mut shard.state {
                     *log = Log { until_ms: log.until_ms, ..Log::after(log.last) };
                 }
-                self.shards.push(shard);
             }
-            let parts = vec![Part::default(); entry.policy.shards.unwrap_or(1).into()];
+            entry.policy = entry.policy.with_shards(shards.len() as u8);
+            let parts = vec![Part::default(); shards.len()];
             self.segment.content.buckets.push(SavedBucket::new(bucket, &entry, parts));
+            self.shards.append(&mut shards);
         }
         let summary = &mut self.segment.summary;
         summary.id = next_id(now_ms, std::slice::from_ref(&summary.id));
@@ -562,6 +492,11 @@ impl<'a> Archiver<'a> {
         self.began_at = Instant::now();
         // Pruning finds the files of a segment through its manifest.
         self.commit()?;
+        for parent in &mut parents {
+            if let ShardState::Following(follower) = &mut parent.state {
+                follower.release(&mut self.session);
+            }
+        }
         self.archive.target.put(&format!("{SEGMENT_INDEX}/{}", self.segment.summary.id), &[])
     }
 }

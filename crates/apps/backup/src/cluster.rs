@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use slipring_model::{Backoff, BucketId, ErrorKind, Position};
-use slipring_node::backup::{Catalogue, LogMark, SavedEntry, SavedPage, Step};
+use slipring_node::backup::{Catalogue, LogHold, SavedPage, Step};
 use slipring_ring::BackupChange;
 
 use crate::error::Error;
@@ -45,6 +45,14 @@ pub trait Progress {
     }
 }
 
+/// A shard of the time when its bucket had `of` shards.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ShardName {
+    pub(crate) bucket: BucketId,
+    pub(crate) number: u8,
+    pub(crate) of: u8,
+}
+
 /// The steps of one command. No node answers with an older layout than an earlier one had.
 pub(crate) struct Session<'s> {
     cluster: &'s mut dyn Cluster,
@@ -68,14 +76,15 @@ impl<'s> Session<'s> {
         self.ask(&Step::ShardPage(bucket, shard, from, index))
     }
 
-    /// The next entries of a shard.
-    pub(crate) fn log(
-        &mut self,
-        bucket: BucketId,
-        shard: u8,
-        after: LogMark,
-    ) -> Result<Vec<SavedEntry>, Error> {
-        self.ask(&Step::Log(bucket, shard, after))
+    /// Takes a step on the log of a shard, which may have split since.
+    pub(crate) fn ask_log<A: DeserializeOwned>(&mut self, shard: ShardName, step: &Step) -> Result<A, Error> {
+        self.repeat(&step.question(self.epoch, Some(shard.of)), self.patience)
+    }
+
+    /// Tells a shard once which entries a reader still needs. The command does not depend on it.
+    pub(crate) fn hold(&mut self, shard: ShardName, hold: LogHold) {
+        let question = Step::Hold(shard.bucket, shard.number, hold).question(self.epoch, Some(shard.of));
+        drop(self.repeat::<()>(&question, Duration::ZERO));
     }
 
     pub(crate) fn limit_patience(&mut self, limit: Duration) {
@@ -97,11 +106,14 @@ impl<'s> Session<'s> {
         step: &Step,
         limit: Duration,
     ) -> Result<A, Error> {
-        let question = step.question(self.epoch);
+        self.repeat(&step.question(self.epoch, None), limit)
+    }
+
+    fn repeat<A: DeserializeOwned>(&mut self, question: &[u8], limit: Duration) -> Result<A, Error> {
         let mut failed_at = None;
         let mut backoff = BACKOFF;
         loop {
-            let error = match self.cluster.step(&question) {
+            let error = match self.cluster.step(question) {
                 Ok(answer) => return postcard::from_bytes(&answer).map_err(|_| foreign()),
                 Err(error) => error,
             };

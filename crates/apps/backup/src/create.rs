@@ -16,7 +16,7 @@ use slipring_ring::{BackupChange, BucketEntry, TakenBackup};
 
 use crate::archive::{Archive, FINISHED, UNFINISHED};
 use crate::blobs::{self, Saving, Snapshot};
-use crate::cluster::{Cluster, Progress, Session, share};
+use crate::cluster::{Cluster, Progress, Session, ShardName, share};
 use crate::error::{Error, time};
 use crate::files::{FILE_BYTES, FileName, Files};
 use crate::follow::LogFollower;
@@ -500,7 +500,8 @@ impl Taking<'_> {
 
     fn read_shard(&mut self, at: At) -> Result<(), Error> {
         self.part(at).log = None;
-        let mut follower = LogFollower::begin(&mut self.session, at.bucket, at.shard, LogReader::Backup)?;
+        let shard = self.shard_name(at);
+        let mut follower = LogFollower::begin(&mut self.session, shard, LogReader::Backup)?;
         let read = self.read(at, Some(&mut follower));
         if read.is_err() || !self.has_common_end(at) {
             follower.release(&mut self.session);
@@ -517,7 +518,7 @@ impl Taking<'_> {
     /// they have left the shard.
     fn extend_log(&mut self, at: At, end_ms: Option<u64>) -> Result<bool, Error> {
         let Some(log) = self.part(at).log.clone() else { return Ok(false) };
-        let mut follower = LogFollower::resume(at.bucket, at.shard, LogReader::Backup, log);
+        let mut follower = LogFollower::resume(self.shard_name(at), LogReader::Backup, log);
         let caught_up = match end_ms {
             Some(end_ms) => follower.read_until(&mut self.session, self.files, end_ms),
             None => follower.catch_up(&mut self.session, self.files, u64::MAX).map(drop),
@@ -610,6 +611,10 @@ impl Taking<'_> {
             Err(Error::Target(_)) => Ok(()),
             written => written,
         }
+    }
+
+    fn shard_name(&mut self, at: At) -> ShardName {
+        ShardName { bucket: at.bucket, number: at.shard, of: self.bucket(at).parts.len() as u8 }
     }
 
     fn bucket(&mut self, at: At) -> &mut SavedBucket {

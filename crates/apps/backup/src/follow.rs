@@ -1,10 +1,9 @@
 //! Copies the log of one shard to files, for a backup or for the archiver.
 
-use slipring_model::BucketId;
-use slipring_node::backup::{LogHold, LogMark, LogReader, Step};
+use slipring_node::backup::{LogHold, LogMark, LogReader, SavedEntry, Step};
 use slipring_service::SavedRecord;
 
-use crate::cluster::Session;
+use crate::cluster::{Session, ShardName};
 use crate::error::Error;
 use crate::files::{Files, Writer};
 use crate::manifest::Log;
@@ -15,8 +14,7 @@ const ENTRY_BYTES: usize = 32;
 pub(crate) const COMMIT_MS: u64 = 2_000;
 
 pub(crate) struct LogFollower {
-    bucket: BucketId,
-    shard: u8,
+    shard: ShardName,
     reader: LogReader,
     /// It names all its files only after [`Self::flush`]. That of the archiver names none, because its segment does.
     pub(crate) log: Log,
@@ -35,9 +33,8 @@ pub(crate) struct LogFollower {
 }
 
 impl LogFollower {
-    pub(crate) fn resume(bucket: BucketId, shard: u8, reader: LogReader, log: Log) -> Self {
+    pub(crate) fn resume(shard: ShardName, reader: LogReader, log: Log) -> Self {
         Self {
-            bucket,
             shard,
             reader,
             newest: log.last,
@@ -54,12 +51,11 @@ impl LogFollower {
     /// Begins after the last entry of the shard.
     pub(crate) fn begin(
         session: &mut Session<'_>,
-        bucket: BucketId,
-        shard: u8,
+        shard: ShardName,
         reader: LogReader,
     ) -> Result<Self, Error> {
-        let (last, _): (LogMark, u64) = session.ask(&Step::Mark(bucket, shard))?;
-        let mut follower = Self::resume(bucket, shard, reader, Log::after(last));
+        let (last, _): (LogMark, u64) = session.ask_log(shard, &Step::Mark(shard.bucket, shard.number))?;
+        let mut follower = Self::resume(shard, reader, Log::after(last));
         follower.hold(session);
         Ok(follower)
     }
@@ -74,7 +70,8 @@ impl LogFollower {
     ) -> Result<(), Error> {
         let mut read_bytes = 0;
         while self.log.last.index < index && read_bytes < bytes_max {
-            for entry in session.log(self.bucket, self.shard, self.log.last)? {
+            let step = Step::Log(self.shard.bucket, self.shard.number, self.log.last);
+            for entry in session.ask_log::<Vec<SavedEntry>>(self.shard, &step)? {
                 if entry.mark.time_ms > self.end_ms {
                     return Ok(());
                 }
@@ -106,7 +103,8 @@ impl LogFollower {
         files: Files<'_>,
         bytes_max: u64,
     ) -> Result<bool, Error> {
-        let (mark, now_ms): (LogMark, u64) = session.ask(&Step::Mark(self.bucket, self.shard))?;
+        let (mark, now_ms): (LogMark, u64) =
+            session.ask_log(self.shard, &Step::Mark(self.shard.bucket, self.shard.number))?;
         self.newest = mark;
         // Another mark at no later index belongs to another history, and the first question then fails.
         if mark != self.log.last {
@@ -131,7 +129,7 @@ impl LogFollower {
         files: Files<'_>,
         end_ms: u64,
     ) -> Result<(), Error> {
-        session.ask::<()>(&Step::PassTime(self.bucket, self.shard, end_ms))?;
+        session.ask::<()>(&Step::PassTime(self.shard.bucket, self.shard.number, end_ms))?;
         self.end_ms = end_ms;
         self.catch_up(session, files, u64::MAX)?;
         self.log.until_ms = end_ms;
@@ -150,23 +148,23 @@ impl LogFollower {
     }
 
     /// Hands over the contents of the archiver's next files, and the report that is due once the target has them.
-    pub(crate) fn take_contents(&mut self) -> (Vec<Vec<u8>>, Step) {
+    pub(crate) fn take_contents(&mut self) -> (Vec<Vec<u8>>, LogHold) {
         self.contents.extend(self.writer.take_content());
         (std::mem::take(&mut self.contents), self.report(Some(self.log.last.index)))
     }
 
     /// Asks the shard to keep the entries that are not read yet.
     pub(crate) fn hold(&mut self, session: &mut Session<'_>) {
-        session.tell(&self.report(Some(self.log.last.index)));
+        session.hold(self.shard, self.report(Some(self.log.last.index)));
     }
 
     pub(crate) fn release(&mut self, session: &mut Session<'_>) {
-        session.tell(&self.report(None));
+        session.hold(self.shard, self.report(None));
     }
 
-    fn report(&mut self, after: Option<u64>) -> Step {
+    fn report(&mut self, after: Option<u64>) -> LogHold {
         self.unreported_entries = 0;
         let saved_bytes = std::mem::take(&mut self.unreported_bytes);
-        Step::Hold(self.bucket, self.shard, LogHold { reader: self.reader, after, saved_bytes })
+        LogHold { reader: self.reader, after, saved_bytes }
     }
 }

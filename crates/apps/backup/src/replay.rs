@@ -45,18 +45,20 @@ pub(crate) fn each_entry(
     Ok(())
 }
 
-/// Writes the entries up to a moment to `scratch`, as layers of about `sorted_bytes`.
+/// Writes the entries up to a moment to `scratch`, as layers of about `sorted_bytes`. `visit` sees each entry.
 pub(crate) fn layers_of(
     logs: &[(Files<'_>, &Log)],
     at_ms: Option<u64>,
     scratch: Files<'_>,
     sorted_bytes: usize,
+    visit: &mut dyn FnMut(&SavedEntry),
 ) -> Result<Vec<Layer>, Error> {
     let mut layers = Vec::new();
     // For each name: its last whole record, if there is one, and the later splices.
     let mut records = BTreeMap::<_, Vec<SavedRecord>>::new();
     let mut bytes = 0;
     each_entry(logs, at_ms, &mut |entry| {
+        visit(&entry);
         for (position, record) in entry.records.into_iter().map(placed) {
             bytes += RECORD_BYTES + record.bytes();
             let changes =
@@ -127,7 +129,7 @@ mod tests {
             let log = Log { files: writer.written, whole: mark(whole), last: mark(joint), until_ms: joint };
             archived.flush(files).expect("written");
             let later = Log { files: archived.written, whole: mark(joint - overlap), last: mark(40), until_ms: 45 };
-            let layers = layers_of(&[(files, &log), (files, &later)], Some(at_ms), files, 6 * RECORD_BYTES).expect("sorted");
+            let layers = layers_of(&[(files, &log), (files, &later)], Some(at_ms), files, 6 * RECORD_BYTES, &mut |_| {}).expect("sorted");
             prop_assert_eq!(read(State::of(layers.iter().map(|layer| (files, layer))).expect("opened")), sorted(&model));
         }
     }

@@ -30,7 +30,7 @@ use crate::manifest::{Fate, Manifest, SavedBucket, format_at};
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
 use choose::{Chosen, choose};
-use cut::Source;
+use cut::{Logs, Source};
 use fill::fill;
 
 /// The revisions that a restore skips if the clock is of no use: those of 12 days at a million changes a second.
@@ -146,7 +146,7 @@ impl<'p> Planned<'p> {
         catalogue: &Catalogue,
     ) -> Self {
         let sources = sources_of(archive, timeline, manifest, saved, restoring.at_ms.unwrap_or(0));
-        let logs = sources.iter().flat_map(|source| &source.logs);
+        let logs = sources.iter().flat_map(|source| source.logs.all());
         let saved_revision = logs.map(|(_, log)| log.last.revision).max().unwrap_or(0);
         let revision = first_revision(saved_revision, manifest.summary.started_ms, catalogue.now_ms);
         Self { name: saved.name.clone(), restoring, sources, revision }
@@ -169,8 +169,7 @@ fn sources_of<'s>(
     let chain = saved.origin.as_ref().map_or(&manifest.summary.chain, |origin| &origin.chain);
     let mut sources = Vec::new();
     for (shard, part) in saved.saved_parts().iter().enumerate() {
-        let runs = timeline.runs(manifest, saved, shard, at_ms);
-        let logs = runs.iter().map(|run| (archive.files(run.chain), run.log)).collect();
+        let logs = Logs::of(archive, &timeline.log(manifest, saved, shard, at_ms));
         sources.push(Source { files: archive.files(chain), part, logs });
     }
     sources
@@ -179,9 +178,9 @@ fn sources_of<'s>(
 /// The newest format among the logs that lead a saved bucket to a Unix millisecond. 0 for a bucket without shards, whose records are
 /// the same in formats 2 and 3.
 fn format_of(timeline: &Timeline, manifest: &Manifest, saved: &SavedBucket, at_ms: u64) -> u32 {
-    let runs = (0..saved.saved_parts().len()).flat_map(|shard| timeline.runs(manifest, saved, shard, at_ms));
+    let logs = (0..saved.saved_parts().len()).map(|shard| timeline.log(manifest, saved, shard, at_ms));
     let origin = saved.origin.as_ref().map_or(0, |origin| origin.format);
-    runs.map(|run| run.format.max(origin)).max().unwrap_or(0)
+    logs.filter_map(|log| log.all_runs().map(|run| run.format.max(origin)).max()).max().unwrap_or(0)
 }
 
 /// Restores buckets that are new or empty.
@@ -457,7 +456,7 @@ pub(crate) fn check_files<'p>(plan: impl IntoIterator<Item = &'p Planned<'p>>) -
         if let Some(list) = &source.part.blobs {
             blobs::check_listed(source.files, list)?;
         }
-        for (files, log) in source.logs.iter().skip(1).filter(|(_, log)| !log.files.is_empty()) {
+        for (files, log) in source.logs.all().into_iter().skip(1).filter(|(_, log)| !log.files.is_empty()) {
             files.check_listed(log.files.iter())?;
         }
     }

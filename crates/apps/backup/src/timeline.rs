@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use slipring_model::BucketName;
+use slipring_model::{BucketName, Position, limits};
 use slipring_node::backup::LogMark;
 
 use crate::archive::{Archive, SEGMENTS};
@@ -30,6 +30,37 @@ pub(crate) struct Run<'r> {
     pub(crate) log: &'r Log,
     /// The format of its manifest.
     pub(crate) format: u32,
+}
+
+/// The log of a saved shard, and those of its halves if the archive goes on after its split.
+pub(crate) struct ShardLog<'r> {
+    shard: usize,
+    shards: usize,
+    /// Neighbours may overlap.
+    pub(crate) runs: Vec<Run<'r>>,
+    pub(crate) halves: Vec<Self>,
+}
+
+impl<'r> ShardLog<'r> {
+    /// The first position of its shard.
+    pub(crate) fn start(&self) -> Position {
+        *Position::of_shard(self.shard as u8, self.shards as u8).start()
+    }
+
+    /// Itself and all its descendants.
+    fn family(&self) -> Vec<&Self> {
+        std::iter::once(self).chain(self.halves.iter().flat_map(Self::family)).collect()
+    }
+
+    pub(crate) fn all_runs(&self) -> impl Iterator<Item = &Run<'r>> {
+        self.family().into_iter().flat_map(|log| &log.runs)
+    }
+
+    /// The Unix millisecond up to which it has the writes of all its keys.
+    fn until_ms(&self) -> Option<u64> {
+        let own = self.runs.iter().map(|run| run.log.until_ms).max();
+        own.max(self.halves.iter().map(Self::until_ms).min().flatten())
+    }
 }
 
 impl Timeline {
@@ -69,8 +100,7 @@ impl Timeline {
             bucket.saved_parts().iter().flat_map(|part| &part.log).map(|log| log.whole.time_ms).max()?;
         // A log without entries has no time, and an earlier bucket may have had the same name.
         let from_ms = bucket.first_saved_ms.filter(|_| from_ms == 0).unwrap_or(from_ms);
-        let end_ms =
-            |shard| self.runs(backup, bucket, shard, u64::MAX).iter().map(|run| run.log.until_ms).max();
+        let end_ms = |shard| self.log(backup, bucket, shard, u64::MAX).until_ms();
         let until_ms = (0..bucket.parts.len()).map(end_ms).min()??;
         (from_ms <= until_ms).then(|| Cover { bucket: bucket.name.to_string(), from_ms, until_ms })
     }
@@ -85,8 +115,9 @@ impl Timeline {
     /// Whether the archive continues a bucket of a backup with any change.
     pub(crate) fn has_later_writes(&self, backup: &Manifest, bucket: &SavedBucket) -> bool {
         (0..bucket.parts.len()).any(|shard| {
-            let runs = self.runs(backup, bucket, shard, u64::MAX);
-            runs.first().map(|run| run.log.last.revision) < runs.last().map(|run| run.log.last.revision)
+            let log = self.log(backup, bucket, shard, u64::MAX);
+            let revision = |run: &Run<'_>| run.log.last.revision;
+            log.runs.first().map(revision) < log.all_runs().map(revision).max()
         })
     }
 
@@ -97,19 +128,19 @@ impl Timeline {
         if backup.content.schedule.is_some() && self.last_damaged.as_ref() > newest {
             return true;
         }
-        let mut archived = self.segments_of(&backup.summary).flat_map(|segment| &segment.content.buckets);
-        if archived
-            .any(|archived| archived.number == bucket.number && archived.parts.len() > bucket.parts.len())
-        {
-            return true;
-        }
-        (0..bucket.parts.len()).any(|shard| {
-            let Some(end) = self.runs(backup, bucket, shard, u64::MAX).pop() else { return false };
-            self.last_damaged.as_deref() > Some(end.chain)
+        let archived = self.segments_of(&backup.summary).flat_map(|segment| &segment.content.buckets);
+        let own = archived.filter(|archived| archived.number == bucket.number);
+        let most_shards = own.map(|archived| archived.parts.len()).max().unwrap_or(0);
+        let is_cut_off = |log: &ShardLog<'_>| {
+            let Some(end) = log.runs.last().filter(|_| log.halves.is_empty()) else { return false };
+            log.shards < most_shards
+                || self.last_damaged.as_deref() > Some(end.chain)
                 || self
-                    .archived(backup, bucket, shard)
+                    .archived(backup, bucket, log.shard, log.shards)
                     .any(|run| run.log.last.revision > end.log.last.revision)
-        })
+        };
+        (0..bucket.parts.len())
+            .any(|shard| self.log(backup, bucket, shard, u64::MAX).family().into_iter().any(is_cut_off))
     }
 
     /// Whether the cluster of a backup has archived logs with another key after a moment.
@@ -171,41 +202,65 @@ impl Timeline {
         self.segments.iter().filter(|segment| segment.summary.cluster == backup.cluster)
     }
 
-    /// The log of a shard in a backup, and the archived logs that continue it to a moment. Neighbours may overlap.
-    pub(crate) fn runs<'r>(
+    /// The log of a shard in a backup, and the archived logs that continue it to a moment.
+    pub(crate) fn log<'r>(
         &'r self,
         backup: &'r Manifest,
         bucket: &'r SavedBucket,
         shard: usize,
         at_ms: u64,
-    ) -> Vec<Run<'r>> {
-        let Some(mut last) = bucket.parts.get(shard).and_then(|part| part.log.as_ref()) else {
-            return Vec::new();
-        };
-        let mut runs = vec![Run { chain: &backup.summary.chain, log: last, format: backup.summary.format }];
-        for run in self.archived(backup, bucket, shard) {
+    ) -> ShardLog<'r> {
+        let mut log = ShardLog { shard, shards: bucket.parts.len(), runs: Vec::new(), halves: Vec::new() };
+        if let Some(saved) = bucket.parts.get(shard).and_then(|part| part.log.as_ref()) {
+            log.runs.push(Run { chain: &backup.summary.chain, log: saved, format: backup.summary.format });
+            self.extend(&mut log, saved, backup, bucket, at_ms);
+        }
+        log
+    }
+
+    /// Adds the archived logs that continue `last`, and then those of the halves.
+    fn extend<'r>(
+        &'r self,
+        log: &mut ShardLog<'r>,
+        mut last: &'r Log,
+        backup: &Manifest,
+        bucket: &SavedBucket,
+        at_ms: u64,
+    ) {
+        for run in self.archived(backup, bucket, log.shard, log.shards) {
             if last.until_ms < at_ms
                 && leads_to(run.log.whole, last.last)
                 && leads_to(last.last, run.log.last)
             {
                 last = run.log;
-                runs.push(run);
+                log.runs.push(run);
             }
         }
-        runs
+        if log.runs.is_empty() || log.shards >= limits::BUCKET_SHARDS_MAX.into() {
+            return;
+        }
+        let halves = [0, 1].map(|half| {
+            let (shard, shards) = (2 * log.shard + half, 2 * log.shards);
+            let mut half = ShardLog { shard, shards, runs: Vec::new(), halves: Vec::new() };
+            self.extend(&mut half, last, backup, bucket, at_ms);
+            half
+        });
+        if halves.iter().all(|half| !half.runs.is_empty()) {
+            log.halves = halves.into();
+        }
     }
 
-    /// All archived logs of a shard.
+    /// All archived logs of a shard of the time when the bucket had `shards`.
     fn archived<'r>(
         &'r self,
         backup: &Manifest,
         bucket: &SavedBucket,
         shard: usize,
+        shards: usize,
     ) -> impl Iterator<Item = Run<'r>> {
         self.segments_of(&backup.summary).filter_map(move |segment| {
             let archived = segment.content.buckets.iter().find(|archived| archived.number == bucket.number);
-            // After a split, the number of a shard means other keys.
-            let archived = archived.filter(|archived| archived.parts.len() == bucket.parts.len())?;
+            let archived = archived.filter(|archived| archived.parts.len() == shards)?;
             let log = archived.parts.get(shard)?.log.as_ref()?;
             Some(Run { chain: &segment.summary.chain, log, format: segment.summary.format })
         })

@@ -1,6 +1,7 @@
 //! The logs `_bucket.NAME`: an entry for each change of a strong bucket, with the hash of the value, and on request with the value.
 //!
 //! An operator leaves an order. The leader of the logs watches the shards of that bucket, and stores their revisions with the entries.
+//! After a split, it copies the rest of each parent, and a `split` entry begins the halves.
 //! If the bucket has a journal, that takes the place of its only shard.
 //!
 //! Invariant: between `begin` and `end`, each change of a shard has one entry, in order, or lies within a `gap`.
@@ -15,9 +16,10 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use slipring_logstore::tlog::sha256;
-use slipring_model::{BucketId, ClusterId, Error, ErrorKind};
+use slipring_model::{BucketId, ClusterId, Error, ErrorKind, Position};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{Changed, Internals, Node, Watch, Watched};
+use slipring_ring::GROWTH_LEVEL;
 use slipring_tasks::{Boxed, run_for};
 use tokio::time::sleep;
 
@@ -98,14 +100,13 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
                 "the log of a bucket of blobs has their hashes, and cannot have their bytes",
             ));
         }
-        // The entries of a log name their shards by number.
-        if store.node.layout().shard_bytes(bucket).is_some() {
-            return Err(invalid(format!(
-                "a log needs a fixed number of shards: first run `slipring bucket set {name} --set shards={}`",
-                store.node.shard_count(bucket).unwrap_or(1)
-            )));
+        if store.node.layout().shard_bytes(bucket).is_some() && !store.node.layout().has_used(GROWTH_LEVEL) {
+            return Err(invalid(
+                "a bucket with shards=auto can have a log only after the upgrade; see `slipring upgrade status`",
+            ));
         }
-        let mut from = if has_journal { Vec::new() } else { revisions(&store.node, bucket, whole).await? };
+        let mut from =
+            if has_journal { Vec::new() } else { revisions(&store.node, bucket, all_keys()).await? };
         let mut orders = read_orders(store).await?;
         let is_same = |order: &&Order| order.cluster == cluster && order.bucket == bucket;
         match orders.value.get(name).filter(is_same) {
@@ -127,7 +128,7 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
             check_values(bucket, None)?;
             Internals::of(&store.node).record_edits(bucket, true).await?;
             // Earlier changes lack their edits. These watches also make the shards keep the later ones.
-            from = revisions(&store.node, bucket, |shard| whole(shard).with_details()).await?;
+            from = revisions(&store.node, bucket, all_keys().with_details()).await?;
         }
         let id = u64::from_le_bytes(store.node.random());
         if let Some(journal) = journal {
@@ -159,7 +160,7 @@ pub(crate) fn disable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(
         };
         order.until = Some(match order.has_journal {
             true => vec![journal_of(store, order)?.read(0, 0).await?.revision],
-            false => revisions(&store.node, order.bucket, whole).await?,
+            false => revisions(&store.node, order.bucket, all_keys()).await?,
         });
         orders.write(store, changed).await
     })
@@ -280,28 +281,58 @@ impl Follower<'_> {
     }
 
     async fn copy_changes(&mut self) -> Result<(), Error> {
+        loop {
+            self.copy_shards().await?;
+            if self.has_reached_end() {
+                return Ok(());
+            }
+            let progress = self.progress.value.clone();
+            let revisions: Vec<u64> = progress.revisions.iter().flat_map(|revision| [*revision; 2]).collect();
+            // A node whose layout is behind the log does not know its shards either.
+            if self.store.node.shard_count(self.order.bucket).map(usize::from) < Some(revisions.len()) {
+                return Err(Error::shard_split());
+            }
+            let split =
+                json!({ "type": "split", "revisions": revisions, "at_ms": self.store.node.wall_ms() });
+            self.append(&[split], Progress { revisions, parts: None, ..progress }).await?;
+        }
+    }
+
+    /// Copies changes up to the end of the order, or until all shards have ended with their splits.
+    async fn copy_shards(&mut self) -> Result<(), Error> {
         let (node, bucket) = (&self.store.node, self.order.bucket);
         let has_values = self.order.has_values;
-        let whole = |shard| if has_values { whole(shard).with_details() } else { whole(shard) };
-        let shards = (0..).zip(self.progress.value.revisions.clone());
+        let shards = self.progress.value.revisions.len() as u8;
+        let keys = if has_values { all_keys().with_details() } else { all_keys() };
+        let whole = |shard| keys.clone().in_shard_of(shard, shards);
+        let begin = async |watched: Watched| match node.watch(bucket, watched).await {
+            Err(error) if error.is_shard_split() => Ok(None),
+            watch => watch.map(Some),
+        };
+        let reached = (0..).zip(self.progress.value.revisions.clone());
         let watches =
-            try_join_all(shards.map(|(shard, revision)| node.watch(bucket, whole(shard).after(revision))))
-                .await?;
+            try_join_all(reached.map(|(shard, revision)| begin(whole(shard).after(revision)))).await?;
         // No other shard may come between the parts of a change.
         let unfinished = self.progress.value.parts.map(|parts| parts.shard);
         let (first, mut others): (Vec<(u8, Watch)>, Vec<_>) = (0..)
             .zip(watches)
+            .filter_map(|(shard, watch)| Some((shard, watch?)))
             .partition(|(shard, _)| unfinished.is_none_or(|unfinished| unfinished == *shard));
         let mut pages: FuturesUnordered<_> =
             first.into_iter().map(|(shard, watch)| next_page(shard, watch)).collect();
-        while !self.has_reached_end()
-            && let Some((shard, mut watch, page)) = pages.next().await
-        {
+        while !self.has_reached_end() {
+            if pages.is_empty() {
+                pages.extend(others.drain(..).map(|(shard, watch)| next_page(shard, watch)));
+            }
+            let Some((shard, mut watch, page)) = pages.next().await else { break };
             match page {
                 Ok(changes) => self.copy_page(shard, &changes, watch.revision()).await?,
+                Err(error) if error.is_shard_split() => continue,
                 Err(error) if error.kind == ErrorKind::Conflict => {
                     let (after, at_ms) = (watch.revision(), node.wall_ms());
-                    watch = node.watch(bucket, whole(shard)).await?;
+                    // If the shard has split, its halves report the gap.
+                    let Some(resumed) = begin(whole(shard)).await? else { continue };
+                    watch = resumed;
                     self.advance(&[gap(shard, after, watch.revision(), at_ms)], shard, watch.revision())
                         .await?;
                     Incident::Gap.note(&self.log);
@@ -380,10 +411,11 @@ impl Follower<'_> {
 
     fn has_reached_end(&self) -> bool {
         let reached = &self.progress.value.revisions;
-        self.order
-            .until
-            .as_ref()
-            .is_some_and(|until| reached.iter().zip(until).all(|(reached, until)| reached >= until))
+        self.order.until.as_ref().is_some_and(|until| {
+            let shards = until.len().max(reached.len()) as u8;
+            let mut starts = (0..shards).map(|shard| *Position::of_shard(shard, shards).start());
+            starts.all(|start| revision_at(reached, start) >= revision_at(until, start))
+        })
     }
 
     async fn advance(&mut self, entries: &[Value], shard: u8, revision: u64) -> Result<(), Error> {
@@ -449,17 +481,28 @@ fn is_gone(node: &Node, order: &Order) -> bool {
     order.cluster != node.cluster() || node.layout().was_deleted(order.bucket)
 }
 
-async fn revisions(node: &Node, bucket: BucketId, watched: fn(u8) -> Watched) -> Result<Vec<u64>, Error> {
-    let shards = node.shard_count(bucket).ok_or_else(|| not_strong(node, bucket))?;
-    let watches = try_join_all((0..shards).map(|shard| node.watch(bucket, watched(shard)))).await?;
-    Ok(watches.iter().map(Watch::revision).collect())
+/// The present revision of each shard.
+async fn revisions(node: &Node, bucket: BucketId, keys: Watched) -> Result<Vec<u64>, Error> {
+    loop {
+        let shards = node.shard_count(bucket).ok_or_else(|| not_strong(node, bucket))?;
+        let begin = |shard| node.watch(bucket, keys.clone().in_shard_of(shard, shards));
+        match try_join_all((0..shards).map(begin)).await {
+            Err(error) if error.is_shard_split() => sleep(INTERVAL).await,
+            watches => return Ok(watches?.iter().map(Watch::revision).collect()),
+        }
+    }
 }
 
-fn whole(shard: u8) -> Watched {
-    Watched::prefix(Bytes::new()).in_shard(shard)
+/// The revision of the shard that contains a position, among one revision for each shard.
+fn revision_at(revisions: &[u64], position: Position) -> Option<u64> {
+    revisions.get(usize::from(position.shard(revisions.len() as u8))).copied()
 }
 
-/// Rejects the renaming, conversion or splitting of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
+fn all_keys() -> Watched {
+    Watched::prefix(Bytes::new())
+}
+
+/// Rejects the renaming or conversion of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
 pub(crate) async fn check_unlogged(store: &Store, bucket: BucketId) -> Result<(), Error> {
     // A conversion deletes the shards from which an ending log has yet to copy changes.
     if is_logged_once_settled(store, bucket).await? {
@@ -494,11 +537,16 @@ pub(crate) async fn has_values(store: &Store, name: &str) -> Result<bool, Error>
     Ok(read_progress(store, name).await?.value.has_values)
 }
 
-/// Whether the log of a bucket is enabled, and has yet to reach a revision of a shard.
-pub(crate) async fn is_behind(store: &Store, name: &str, shard: u8, revision: u64) -> Result<bool, Error> {
+/// Whether the log of a bucket is enabled, and has yet to reach a revision of the shard with a position.
+pub(crate) async fn is_behind(
+    store: &Store,
+    name: &str,
+    position: Position,
+    revision: u64,
+) -> Result<bool, Error> {
     let Some(order) = read_orders(store).await?.value.remove(name) else { return Ok(false) };
     let progress = read_progress(store, name).await?.value;
-    Ok(progress.order != order.id || progress.revisions.get(usize::from(shard)) < Some(&revision))
+    Ok(progress.order != order.id || revision_at(&progress.revisions, position) < Some(revision))
 }
 
 async fn record_edits(node: &Node, bucket: BucketId, is_wanted: bool) -> Result<(), Error> {

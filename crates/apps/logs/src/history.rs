@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Deserialize;
 use slipring_logstore::tlog::{InclusionProof, VerifierKey};
-use slipring_model::{Error, Position, record_name};
+use slipring_model::{Error, Slot};
 use slipring_node::Watched;
 use slipring_tasks::Boxed;
 use tokio::time::{Instant, sleep};
@@ -39,6 +39,8 @@ pub struct HistoryPage {
     pub key: VerifierKey,
     /// On the first page: whether the log may lack changes from before the request.
     pub is_behind: bool,
+    /// The slot in which the bucket stores the key. It tells which shard's gaps concern the key.
+    pub slot: u16,
 }
 
 /// One entry of a history.
@@ -86,7 +88,9 @@ impl Logs {
                 whole_log.inspect_err(note_refusal)?;
             }
             let size = status.checkpoint.claimed().size;
-            let mut page = HistoryPage { entries: Vec::new(), next: from, size, key: status.key, is_behind };
+            let Slot(slot) = store.node.layout().together(source_of_rules(store, bucket)).slot(key);
+            let mut page =
+                HistoryPage { entries: Vec::new(), next: from, size, key: status.key, is_behind, slot };
             fill(&mut page, &log, key).await?;
             Ok(Some(page))
         })
@@ -97,14 +101,16 @@ impl Logs {
 async fn catch_up(store: &Store, name: &str, key: &Bytes) -> Result<bool, Error> {
     let node = &store.node;
     let bucket = source_of_rules(store, name);
-    let Some(shards) = node.shard_count(bucket) else { return Ok(true) };
-    let shard = Position::of(&record_name::of_key(key)).shard(shards);
+    if node.shard_count(bucket).is_none() {
+        return Ok(true);
+    }
+    let position = node.layout().together(bucket).slot(key).start();
     let revision = match store.journal(bucket) {
         Some(journal) => journal.read(0, 0).await?.revision,
         None => node.watch(bucket, Watched::key(key.clone())).await?.revision(),
     };
     let deadline = Instant::now() + CATCH_UP;
-    while bucket_log::is_behind(store, name, shard, revision).await? {
+    while bucket_log::is_behind(store, name, position, revision).await? {
         if Instant::now() >= deadline {
             return Ok(false);
         }
@@ -124,7 +130,8 @@ async fn fill(page: &mut HistoryPage, log: &Log, key: &[u8]) -> Result<(), Error
             page.next += 1;
             let subject: Subject<'_> = serde_json::from_slice(&entry).map_err(|_| wrong_answer())?;
             let named = if field == "key" { subject.key } else { subject.key_base64 };
-            if named.as_ref() != Some(&wanted) && !matches!(subject.r#type, "begin" | "gap" | "end") {
+            if named.as_ref() != Some(&wanted) && !matches!(subject.r#type, "begin" | "split" | "gap" | "end")
+            {
                 continue;
             }
             let proof = if subject.r#type == "part" { None } else { log.prove(index).await? };

@@ -106,6 +106,10 @@ impl Application for Logs {
     }
 
     fn prepare_splits(self: Arc<Self>, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+        // A leader of the logs with the previous release could not follow a split.
+        if self.store.node.layout().has_used(slipring_ring::GROWTH_LEVEL) {
+            return std::future::ready(Ok(())).boxed();
+        }
         self.prepare_rename(bucket)
     }
 }

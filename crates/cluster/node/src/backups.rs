@@ -74,9 +74,11 @@ pub enum Step {
 
 impl Step {
     /// The question for a node, which must have at least this epoch.
+    ///
+    /// With `shards`, a step on a log means the shard of the time when the bucket had that many, even if it has split since.
     #[must_use]
-    pub fn question(&self, epoch: u64) -> Bytes {
-        encode(&(epoch, self))
+    pub fn question(&self, epoch: u64, shards: Option<u8>) -> Bytes {
+        encode(&(epoch, self, shards))
     }
 }
 
@@ -239,10 +241,15 @@ impl Node {
                     "the node cannot read the request; use its release of slipring",
                 )
             };
-            let (epoch, step) =
-                run_for(question.len(), || postcard::from_bytes(question)).map_err(unknown)?;
+            let ((epoch, step), rest) =
+                run_for(question.len(), || postcard::take_from_bytes(question)).map_err(unknown)?;
+            let among: Option<u8> = postcard::from_bytes(rest).unwrap_or(None);
             self.reach(epoch).await?;
             let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
+            let log_of = |bucket, shard| match among {
+                Some(count) => shards.backup_among(bucket, shard, count),
+                None => shards.backup(bucket, shard),
+            };
             Ok(match step {
                 Step::Catalogue => {
                     encode(&serde_json::to_string(&self.catalogue().await?).expect("plain data"))
@@ -250,12 +257,15 @@ impl Node {
                 Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
                 Step::Mark(bucket, shard) => {
                     let now_ms = self.wall_ms();
-                    encode(&(shards.backup(self.existing(bucket)?, shard)?.mark().await?, now_ms))
+                    let log = log_of(self.existing(bucket)?, shard)?;
+                    let mark = log.mark().await?;
+                    // After a split, the later writes are in the logs of the halves.
+                    encode(&(mark, if log.has_successors() { now_ms.min(mark.time_ms) } else { now_ms }))
                 }
                 Step::ShardPage(bucket, shard, from, index) => {
                     encode(&shards.backup(self.existing(bucket)?, shard)?.page(from, index).await?)
                 }
-                Step::Log(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
+                Step::Log(bucket, shard, after) => encode(&log_of(bucket, shard)?.log(after).await?),
                 Step::PassTime(bucket, shard, time_ms) => {
                     encode(&shards.backup(self.existing(bucket)?, shard)?.pass_time(time_ms).await?)
                 }
@@ -272,7 +282,7 @@ impl Node {
                     self.running.answer_application(ToApplication { service, question, data }).await?
                 }
                 Step::Hold(bucket, shard, hold) => {
-                    shards.backup(bucket, shard)?.hold(hold);
+                    log_of(bucket, shard)?.hold(hold);
                     Bytes::new()
                 }
                 Step::Set(setting) => encode(&self.commit_edit(setting.edit()).await.map(|_| ())?),
@@ -332,10 +342,11 @@ impl Node {
         if !self.layout().backups().restores.contains_key(&bucket) || revision >= 1 << 62 {
             return Err(Error::new(ErrorKind::Conflict, "the restore has ended"));
         }
+        let (layout, mut records) = (self.layout(), records.to_vec());
+        records.iter_mut().for_each(|record| record.rename(layout.together(bucket)));
         let Some(count) = self.shard_count(bucket) else {
-            return self.running.repair.backup().fill(bucket, records).await;
+            return self.running.repair.backup().fill(bucket, &records).await;
         };
-        let mut records = records.to_vec();
         reunite_objects(&mut records);
         for shard in 0..count {
             let is_within = |record: &&SavedRecord| Position::of(&record.name).shard(count) == shard;

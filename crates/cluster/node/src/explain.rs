@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{KeyUse, Right, check};
-use slipring_model::{BucketId, Dot, Error, ErrorKind, Floors, NodeId, Position, limits, record_name};
+use slipring_model::{BucketId, Dot, Error, ErrorKind, Floors, NodeId, Position, limits};
 use slipring_service::{Cell, Content, Sibling};
 use slipring_tasks::Boxed;
 use slipring_wire::{Inspect, Inspected};
@@ -109,7 +109,7 @@ impl Node {
                 return Err(invalid("a key has at most 4096 bytes"));
             }
             let (local, view) = (&self.running.local, self.running.local.view());
-            let name = Bytes::copy_from_slice(&record_name::of_key(key));
+            let name = Bytes::copy_from_slice(&view.layout.together(bucket).name(key));
             let position = Position::of(&name);
             let (known, place) =
                 view.place(bucket, position).ok_or_else(|| invalid("there is no such bucket"))?;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
-use slipring_model::{BucketId, Cursor, Error, ErrorKind, planted, record_name};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, planted};
 use slipring_raft_host::{BucketWatch, Watch, WatchCursor, Watched};
 use slipring_requests::{Counted, Region, ScanPage, resolved_under};
 use slipring_tasks::Boxed;
@@ -191,7 +191,8 @@ impl Node {
     pub async fn revision(&self, bucket: BucketId, key: &[u8]) -> Result<u64, Error> {
         check(Right::Read, Some(bucket), &[], &[])?;
         let bucket = BucketConversions(self).pass_fence(bucket).await?;
-        self.running.shards.revision(bucket, Bytes::copy_from_slice(&record_name::of_key(key))).await
+        let name = Bytes::copy_from_slice(&self.layout().together(bucket).name(key));
+        self.running.shards.revision(bucket, name).await
     }
 
     /// Begins to watch a key or a prefix of a strong bucket. The watch shows only keys that the caller may read.

@@ -96,7 +96,7 @@ pub use rewinds::BucketRewinds;
 pub use rivals::dismiss_rival;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 pub use settings::{SettingError, Settings, check_settings};
-pub use shard_status::{ReplicaStatus, ShardStatus, StrongBucketStatus};
+pub use shard_status::{HeldSplitStatus, ReplicaStatus, ShardStatus, StrongBucketStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, ReturnTicket, Rival, StartError, recover};
 pub use slipring_bootstrap::{make_clone, reclaim};

@@ -8,9 +8,7 @@ use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
 use slipring_layout_group::{GroupStatus, PROPOSAL_PATIENCE};
 use slipring_model::bucket::ReadMode;
-use slipring_model::{
-    BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
-};
+use slipring_model::{BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Space, limits};
 use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
 use slipring_requests::{Call, CallOptions, Transaction};
@@ -353,7 +351,7 @@ impl Node {
     #[must_use]
     pub fn preference_list(&self, bucket: BucketId, key: &[u8]) -> Vec<NodeId> {
         let view = self.running.local.view();
-        let place = view.place(bucket, Position::of(&record_name::of_key(key)));
+        let place = view.place(bucket, view.layout.together(bucket).position(key));
         place.map(|(_, place)| place.replicas.to_vec()).unwrap_or_default()
     }
 

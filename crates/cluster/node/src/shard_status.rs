@@ -3,9 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use slipring_accounts::current_caller;
 use slipring_model::{BucketId, BucketPolicy, NodeId, limits};
+use slipring_raft_host::Shards;
 use slipring_ring::{Layout, NodeState};
 use slipring_wire::{OwnShard, OwnStatus, ShardLoad};
+
+use crate::status::BucketStatus;
 
 /// From this size on, a shard is worth dividing among nodes that have none.
 const LARGE_SHARD_BYTES: u64 = limits::SHARD_BYTES_DEFAULT / 4;
@@ -53,6 +57,40 @@ pub struct StrongBucketStatus {
     pub is_splitting: bool,
     /// Whether it has a large shard while some nodes have none.
     pub needs_more_shards: bool,
+    /// Present if a split is due, and waits because it would slow commands.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_split: Option<HeldSplitStatus>,
+}
+
+/// The commands for whose sake a split waits.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HeldSplitStatus {
+    /// Their share of all commands.
+    pub straddling_share: f64,
+    /// Some of their keys, with escapes for bytes other than printable ASCII. Empty unless the caller may read all keys.
+    pub keys: Vec<String>,
+    /// The value of `together` that would keep these keys in one shard, under the same condition.
+    pub together: Option<String>,
+}
+
+/// Adds the reasons for which splits wait. Only then does a status ask the replicas for their samples.
+pub(crate) async fn add_held_splits(shards: &Shards, layout: &Layout, buckets: &mut [BucketStatus]) {
+    for status in buckets {
+        let Some(((bucket, _), strong)) = layout.bucket_named(&status.name).zip(status.strong.as_mut())
+        else {
+            continue;
+        };
+        let is_large = status.shards.iter().any(|shard| shard.bytes > limits::SHARD_BYTES_DEFAULT);
+        if !is_large || !layout.splits_with_care(bucket) || !layout.splits_by_size(bucket) {
+            continue;
+        }
+        let may_read = current_caller().is_none_or(|caller| caller.reads_all(bucket));
+        strong.held_split = shards.held_split(bucket).await.map(|held| HeldSplitStatus {
+            straddling_share: held.straddling_share,
+            keys: held.keys.iter().filter(|_| may_read).map(|key| key.escape_ascii().to_string()).collect(),
+            together: held.together.filter(|_| may_read).map(String::from),
+        });
+    }
 }
 
 /// What the members have reported about each shard, by the id of its bucket and its number.
@@ -118,6 +156,7 @@ impl<'r> ShardReports<'r> {
             shard_bytes,
             is_splitting: layout.split_stage(bucket).is_some(),
             needs_more_shards: is_large && may_split && leaves_nodes_empty(layout, bucket, count),
+            held_split: None,
         })
     }
 }

@@ -18,7 +18,7 @@ use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus};
 use crate::cluster_settings::disagreements;
 use crate::move_progress::MoveProgress;
 use crate::running::{Departure, Running, VERSION};
-use crate::shard_status::{ShardReports, ShardStatus, StrongBucketStatus};
+use crate::shard_status::{ShardReports, ShardStatus, StrongBucketStatus, add_held_splits};
 
 /// The time that a peer has to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -246,7 +246,8 @@ impl Running {
             let told = view.layout.nodes().keys().copied().zip(&reports).collect();
             let wholeness =
                 Wholeness::judged_by(Some(local.me), &decision.voters, &view.layout, &told, &group);
-            let buckets = buckets_of(&view, &ShardReports::of(&told));
+            let mut buckets = buckets_of(&view, &ShardReports::of(&told));
+            add_held_splits(&self.shards, &view.layout, &mut buckets).await;
             let mut alerts = alerts_of(&reports);
             alerts.extend(disagreements(told.iter().filter_map(|(node, own)| Some((*node, own.as_ref()?)))));
             let waits = decision

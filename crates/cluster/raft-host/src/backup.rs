@@ -3,7 +3,6 @@
 //! A backup notes a mark in the log, and then reads pages and the entries after the mark alternately. A splice names the version that
 //! it changes, so the pages and the entries up to any index after the last page are the shard at that index.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,6 +20,7 @@ use tokio::time::Instant;
 use crate::admin;
 use crate::holds::LogHold;
 use crate::message::{AdminTask, Body, LogMark, Page, is_flushing};
+use crate::replica::Inheritance;
 use crate::shard::Shard;
 
 /// An answer ends once it has so many bytes, or after this time.
@@ -46,12 +46,21 @@ pub struct SavedEntry {
 pub struct ShardBackup(pub(crate) Arc<Shard>);
 
 impl ShardBackup {
-    /// The last entry, which is not before any acknowledged write.
+    /// Whether it has split, so that its log has an end.
+    #[must_use]
+    pub fn has_successors(&self) -> bool {
+        self.0.lineage.successors().is_some()
+    }
+
+    /// The last entry, which is not before any acknowledged write. After a split, that is the mark after which the halves begin.
     ///
     /// # Errors
-    /// `Unavailable`: the shard has no leader.
+    /// `Unavailable`: the shard has no leader. `Conflict`: it has split, and its log is gone.
     pub fn mark(&self) -> Boxed<'_, Result<LogMark, Error>> {
         Boxed::new(async move {
+            if self.has_successors() {
+                return self.0.last_mark().await?.ok_or_else(gone);
+            }
             let revision = admin::revision(&self.0).await?;
             let (mark, _) = self.ask_log(None).await?;
             // A former leader may have answered.
@@ -83,6 +92,8 @@ impl ShardBackup {
                 Err(error) if error.kind == ErrorKind::Conflict => {
                     self.ask_followers(after).await.ok_or(error)?
                 }
+                // Nobody leads a shard that has split.
+                Err(error) if self.has_successors() => self.ask_followers(after).await.ok_or(error)?,
                 asked => asked?.1,
             };
             let convert = |entry: Entry| {
@@ -98,7 +109,7 @@ impl ShardBackup {
                     }
                     records.push(record);
                 }
-                Ok(SavedEntry { mark: mark_of((entry.id, entry.totals)), records })
+                Ok(SavedEntry { mark: LogMark::of((entry.id, entry.totals)), records })
             };
             entries.into_iter().map(convert).collect()
         })
@@ -159,11 +170,7 @@ impl ShardBackup {
     /// Tells the replicas which entries a reader still needs. Followers keep them too, because one of them may lead next.
     pub fn hold(&self, hold: LogHold) {
         let shard = &self.0;
-        let view = shard.host.local.view();
-        let Some(holders) = shard.id.holders(&view.layout) else { return };
-        let nodes: BTreeSet<_> =
-            holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
-        for node in nodes {
+        for node in shard.holder_nodes() {
             if node == shard.host.local.me {
                 note_hold(shard, hold);
             } else {
@@ -178,12 +185,8 @@ impl ShardBackup {
 
     /// The log of a leader that has just joined the shard begins late. Applied entries are committed, so any replica may give them.
     async fn ask_followers(&self, after: LogMark) -> Option<Vec<Entry>> {
-        let (shard, local) = (&self.0, &self.0.host.local);
-        let layout = Arc::clone(&local.view().layout);
-        let holders = shard.id.holders(&layout)?;
-        let nodes: BTreeSet<_> =
-            holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
-        for node in nodes.into_iter().filter(|node| local.peering.is_reachable(*node)) {
+        let peering = &self.0.host.local.peering;
+        for node in self.0.holder_nodes().into_iter().filter(|node| peering.is_reachable(*node)) {
             if let Ok((_, entries)) = self.ask_replica(node, Some(after)).await {
                 return Some(entries);
             }
@@ -238,10 +241,15 @@ pub(crate) async fn save(shard: Arc<Shard>, from: Position, index: u64) -> Resul
 pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
     // The rests of background work would let the log of a busy shard outrun the backup.
     shard.with(|replica, ctx| {
-        let (log, last) = (replica.raft.log(), mark_of(replica.raft.applied()));
+        let log = replica.raft.log();
+        let inheritance = replica.inheritance.as_deref();
+        let last = inheritance.map_or(LogMark::of(replica.raft.applied()), Inheritance::split_mark);
         let Some(after) = after else { return Ok((last, Vec::new())) };
+        if let Some(inheritance) = inheritance.filter(|_| after == last) {
+            return Ok((last, vec![inheritance.last_entry()]));
+        }
         let first = after.index.saturating_add(1);
-        let indices = match log.at(after.index).map(mark_of) {
+        let indices = match log.at(after.index).map(LogMark::of) {
             Some(mark) if mark == after && after.index < last.index => {
                 first..=log.run_end(first, PIECE_BYTES).min(last.index)
             }
@@ -253,17 +261,13 @@ pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, V
     })
 }
 
-fn mark_of((id, totals): (slipring_raft::EntryId, slipring_raft::Totals)) -> LogMark {
-    LogMark { term: id.term, index: id.index, revision: totals.revision, time_ms: totals.time_ms }
-}
-
 fn saved(name: &[u8], record: Option<&[u8]>) -> Result<SavedRecord, Error> {
     let cell = record.map(Cell::decode).transpose();
     let cell = cell.map_err(|_| Error::new(ErrorKind::Corrupt, "a record of the shard is damaged"))?;
     Ok(SavedRecord::of(name, &cell.unwrap_or_default()))
 }
 
-fn gone() -> Error {
+pub(crate) fn gone() -> Error {
     Error::new(ErrorKind::Conflict, "the log of the shard no longer has the entries that the backup needs")
 }
 

@@ -7,7 +7,7 @@
 //! Invariant: after a rejection, each request runs alone. So none is rejected for another.
 
 use bytes::Bytes;
-use slipring_model::{Error, Moment, Position};
+use slipring_model::{Error, Moment, Position, Together};
 use slipring_replica::fetched::Wanted;
 use slipring_replica::locks::Target;
 use slipring_requests::{Item, Pipeline, Requests};
@@ -42,8 +42,10 @@ impl Member {
         let deadline = pipeline.deadline();
         let mut needs = Needs { late_at: now.after(deadline.since(now) / 2), deadline, ..Needs::default() };
         let (mut count, mut commands, mut has_write) = (0, 0, false);
+        needs.is_blind = true;
+        let together = pipeline.together().clone();
         for request in pipeline.requests_mut() {
-            let Some(positions) = shared_positions(request) else { break };
+            let Some(positions) = shared_positions(request, &together) else { break };
             let own_shards = positions.iter().fold(0, |all, position| all | 1 << position.shard(shards));
             if commands >= COMMANDS_MAX || count > 0 && own_shards != needs.shards {
                 break;
@@ -92,7 +94,10 @@ impl Group {
 
     /// The names that its requests will probably read, each once.
     pub(crate) fn declared_names(&mut self) -> Vec<Bytes> {
-        let mut names: Vec<Bytes> = self.requests().flat_map(|request| request.declared_names()).collect();
+        let together =
+            self.pipelines().next().map(|pipeline| pipeline.together().clone()).unwrap_or_default();
+        let mut names: Vec<Bytes> =
+            self.requests().flat_map(|request| request.declared_names(&together)).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -172,7 +177,7 @@ impl Group {
 }
 
 /// The positions of the keys that a request names, unless it must run alone.
-fn shared_positions(request: &Item) -> Option<Vec<Position>> {
-    let names = request.may_share_transaction().then(|| request.declared_names())?;
+fn shared_positions(request: &Item, together: &Together) -> Option<Vec<Position>> {
+    let names = request.may_share_transaction().then(|| request.declared_names(together))?;
     (1..=NAMES_MAX).contains(&names.len()).then(|| names.iter().map(|name| Position::of(name)).collect())
 }

@@ -18,6 +18,10 @@ const SHORT_RETENTION_LEASE: Duration = Duration::from_secs(30);
 const THROTTLE_LEASE: Duration = Duration::from_secs(5);
 /// A slow target makes reports rare. So the lease of a reader that is behind lasts for two of its intervals, up to this time.
 const THROTTLE_LEASE_MAX: Duration = Duration::from_secs(30);
+/// The log of a shard that has split stays for this long after the last question of a watch, so that its client can reconnect.
+const WATCH_LEASE: Duration = Duration::from_secs(10);
+/// It stays for this long after the last report of the archive, which outlasts a change of the leader.
+const ARCHIVE_LEASE: Duration = Duration::from_secs(60);
 /// The most entries that the logs of one bucket keep for readers. Each costs memory.
 const HELD_ENTRIES_MAX: u64 = 1_000_000;
 /// A reader is behind with a backlog of so many bytes, which is half of the longest log.
@@ -70,10 +74,14 @@ pub(crate) enum Throttle {
 
 /// The holds on one shard, as this node has heard them.
 #[derive(Default)]
-pub(crate) struct Holds(BTreeMap<LogReader, Held>);
+pub(crate) struct Holds {
+    by_reader: BTreeMap<LogReader, Held>,
+    watched_at: Option<Moment>,
+}
 
 struct Held {
-    after: u64,
+    /// `None` while the reader is still in the log of the parent, and so needs all of this one.
+    after: Option<u64>,
     heard_at: Moment,
     /// The expected time until the next report.
     interval: Duration,
@@ -103,7 +111,7 @@ impl Backlog {
 
 impl Holds {
     pub(crate) fn note(&mut self, hold: LogHold, now: Moment) {
-        let last = self.0.remove(&hold.reader);
+        let last = self.by_reader.remove(&hold.reader);
         let Some(after) = hold.after else { return };
         // With half of the reader's speed for clients, the backlog shrinks.
         let mut credit_bytes = hold.saved_bytes / 2;
@@ -116,23 +124,46 @@ impl Holds {
             // Writes near their deadlines have run without credit.
             credit_bytes = credit_bytes.saturating_sub(spent.bytes.saturating_sub(last.credit_bytes));
         }
-        self.0.insert(hold.reader, Held { after, heard_at: now, interval, credit_bytes, spent: None });
+        let held = Held { after: Some(after), heard_at: now, interval, credit_bytes, spent: None };
+        self.by_reader.insert(hold.reader, held);
+    }
+
+    pub(crate) fn note_watch(&mut self, now: Moment) {
+        self.watched_at = Some(now);
+    }
+
+    /// The holds with which a half of this shard begins. A backup begins again after a split.
+    pub(crate) fn for_half(&self) -> Self {
+        let inherit = |(reader, held): (&LogReader, &Held)| {
+            (*reader, Held { after: None, spent: None, credit_bytes: 0, ..*held })
+        };
+        let lasting = self.by_reader.iter().filter(|(reader, _)| **reader != LogReader::Backup);
+        Self { by_reader: lasting.map(inherit).collect(), watched_at: None }
+    }
+
+    /// Whether a watch or the archive has read this log lately, and has not released it.
+    pub(crate) fn has_reader(&self, now: Moment) -> bool {
+        let archive = self.by_reader.get(&LogReader::Schedule);
+        archive.is_some_and(|held| now.since(held.heard_at) < ARCHIVE_LEASE)
+            || self.watched_at.is_some_and(|watched_at| now.since(watched_at) < WATCH_LEASE)
     }
 
     /// Whether a backup reads the shard now.
     pub(crate) fn is_in_backup(&self, now: Moment) -> bool {
-        self.0.get(&LogReader::Backup).is_some_and(|held| now.since(held.heard_at) < THROTTLE_LEASE_MAX)
+        self.by_reader
+            .get(&LogReader::Backup)
+            .is_some_and(|held| now.since(held.heard_at) < THROTTLE_LEASE_MAX)
     }
 
     /// Gives up on readers that have stopped, so that a broken target cannot keep a full node from being drained.
     pub(crate) fn release_silent(&mut self, now: Moment) {
-        self.0.retain(|_, held| now.since(held.heard_at) < SHORT_RETENTION_LEASE);
+        self.by_reader.retain(|_, held| now.since(held.heard_at) < SHORT_RETENTION_LEASE);
     }
 
     /// The last index up to which the log may be compacted, in a bucket with so many shards.
     pub(crate) fn compactable(&self, log: &Log, shards: u8, now: Moment) -> u64 {
-        let live = self.0.values().filter(|held| held.is_live(log, now, RETENTION_LEASE));
-        let oldest = live.map(|held| held.after).min().unwrap_or(u64::MAX);
+        let live = self.by_reader.values().filter(|held| held.is_live(log, now, RETENTION_LEASE));
+        let oldest = live.map(|held| held.after(log)).min().unwrap_or(u64::MAX);
         oldest.max(log.last().index.saturating_sub(HELD_ENTRIES_MAX / u64::from(shards)))
     }
 
@@ -140,10 +171,10 @@ impl Holds {
     pub(crate) fn throttle(&mut self, log: &Log, shards: u8, spares_writers: bool, now: Moment) -> Throttle {
         let last = log.last().index;
         let mut throttle = Throttle::Open;
-        for (&reader, held) in &mut self.0 {
+        for (&reader, held) in &mut self.by_reader {
             if spares_writers && reader == LogReader::Schedule
                 || !held.is_live(log, now, THROTTLE_LEASE_MAX)
-                || held.after >= last
+                || held.after(log) >= last
                 || !held.backlog(log).slows_writers(reader, shards)
             {
                 continue;
@@ -163,17 +194,21 @@ impl Holds {
 }
 
 impl Held {
+    fn after(&self, log: &Log) -> u64 {
+        self.after.unwrap_or(log.base().index)
+    }
+
     /// A reader whose next entry has left the log must begin again anyway.
     fn is_live(&self, log: &Log, now: Moment, lease: Duration) -> bool {
-        now.since(self.heard_at) < lease && self.after >= log.base().index
+        now.since(self.heard_at) < lease && self.after(log) >= log.base().index
     }
 
     fn backlog(&self, log: &Log) -> Backlog {
-        let last = log.last().index;
-        let oldest_ms = log.at(self.after + 1).map_or(u64::MAX, |(_, totals)| totals.time_ms);
+        let (after, last) = (self.after(log), log.last().index);
+        let oldest_ms = log.at(after + 1).map_or(u64::MAX, |(_, totals)| totals.time_ms);
         Backlog {
-            bytes: log.bytes_between(self.after, last),
-            entries: last - self.after,
+            bytes: log.bytes_between(after, last),
+            entries: last - after,
             span_ms: log.totals().time_ms.saturating_sub(oldest_ms),
         }
     }
@@ -296,6 +331,24 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn reader_of_a_parent_keeps_its_log_and_those_of_the_halves() {
+        let mut parent = Holds::default();
+        assert!(!parent.has_reader(START));
+        parent.note(report(Some(5_000), 0), START);
+        let mut half = parent.for_half();
+        assert_eq!(half.compactable(&long_log(), 2, START), 0);
+        half.note(report(Some(150), 0), START);
+        assert_eq!(half.compactable(&long_log(), 2, START), 150);
+
+        assert!(parent.has_reader(START.after(WATCH_LEASE)));
+        assert!(!parent.has_reader(START.after(ARCHIVE_LEASE)), "the archive has stopped");
+        parent.note(report(None, 0), START);
+        assert!(!parent.has_reader(START), "the archive has all entries");
+        parent.note_watch(START);
+        assert!(parent.has_reader(START) && !parent.has_reader(START.after(WATCH_LEASE)));
     }
 
     #[test]

@@ -1,22 +1,21 @@
 //! The commands that each shard serves, as rates over the last seconds.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::{Moment, Position, limits};
-use slipring_requests::Item;
+use slipring_model::{Moment, Position};
 use slipring_wire::ShardLoad;
 
+use crate::key_usage::{KeyUsage, UsageHistory};
 use crate::message::ShardId;
 
 /// The rates cover so many samples, of which the timer takes one in each second.
 const SAMPLES: usize = 10;
 
 const COUNTS: usize = Counted::Straddling as usize + 1;
-/// A leader looks at the keys of one job in so many.
-const JOBS_PER_SAMPLE: u64 = 16;
 /// A replica is busy from this share of the time on.
 const BUSY_PERCENT: u128 = 60;
 
@@ -33,7 +32,7 @@ pub(crate) enum Counted {
     Unled,
     /// The time of its replica's steps, in a bucket with `shards=auto`.
     BusyMicros,
-    /// Sampled requests of such a bucket whose keys are all in the lower half, all in the upper one, or in both.
+    /// Sampled jobs of such a bucket whose keys are all in the lower half, all in the upper one, or in both.
     Lower,
     Upper,
     Straddling,
@@ -42,7 +41,8 @@ pub(crate) enum Counted {
 #[derive(Default)]
 pub(crate) struct Load {
     counts: [AtomicU64; COUNTS],
-    jobs: AtomicU64,
+    wants_sample: AtomicBool,
+    usage: Mutex<UsageHistory>,
     samples: Mutex<VecDeque<(Moment, [u64; COUNTS])>>,
 }
 
@@ -60,6 +60,7 @@ impl Load {
             samples.pop_front();
         }
         samples.push_back((now, self.totals()));
+        self.usage.lock().begin(now);
     }
 
     /// Returns `None` if the shard has been idle on this node.
@@ -79,23 +80,44 @@ impl Load {
         (load.within + load.joined + load.spanning > 0.0).then_some(load)
     }
 
-    /// Notes for some of the jobs which half of the shard their first request would reach.
-    pub(crate) fn sample_keys(&self, id: ShardId, request: &Item) {
-        if !self.jobs.fetch_add(1, Ordering::Relaxed).is_multiple_of(JOBS_PER_SAMPLE)
-            || id.of == limits::BUCKET_SHARDS_MAX
-        {
-            return;
+    /// Asks for the keys of the next job. The timer does so, so that sampling costs a busy shard no more than a quiet one.
+    pub(crate) fn ask_for_sample(&self) {
+        self.wants_sample.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn wants_sample(&self) -> bool {
+        self.wants_sample.load(Ordering::Relaxed)
+    }
+
+    /// Notes which halves of the shard a job would reach. `requests` has the names of the keys of each of its requests.
+    pub(crate) fn add_sample(&self, id: ShardId, now: Moment, requests: Vec<Vec<Bytes>>, commands: usize) {
+        self.wants_sample.store(false, Ordering::Relaxed);
+        let is_upper = |name: &&Bytes| Position::of(name).shard(id.of.saturating_mul(2)) % 2 == 1;
+        let names = || requests.iter().flatten();
+        let counted = match names().filter(is_upper).count() {
+            0 => Counted::Lower,
+            upper if upper == names().count() => Counted::Upper,
+            _ => Counted::Straddling,
+        };
+        self.add(counted, 1);
+        let mut usage = self.usage.lock();
+        match counted {
+            Counted::Straddling => usage.add_straddling(now, commands, requests),
+            _ => usage.add_separable(now, commands),
         }
-        let names = request.declared_names();
-        let upper = names.iter().filter(|name| Position::of(name).shard(2 * id.of) % 2 == 1).count();
-        self.add(
-            match upper {
-                0 => Counted::Lower,
-                _ if upper == names.len() => Counted::Upper,
-                _ => Counted::Straddling,
-            },
-            1,
-        );
+    }
+
+    /// Notes a transaction across shards, if a sample is due. A split would give it more participants.
+    pub(crate) fn sample_transaction(&self, now: Moment) {
+        if self.wants_sample.swap(false, Ordering::Relaxed) {
+            self.usage.lock().add_straddling(now, 1, Vec::new());
+        }
+    }
+
+    /// The sampled use of the keys since this node has known the shard.
+    pub(crate) fn usage(&self, now: Moment) -> KeyUsage {
+        self.usage.lock().at(now)
     }
 
     /// The time and the counts since the oldest sample, once there are all samples.

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, Position};
-use slipring_raft::{EntryId, Envelope, Message};
+use slipring_raft::{EntryId, Envelope, Message, Totals};
 use slipring_ring::{Holders, Layout};
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::KeyCopy;
@@ -110,6 +110,10 @@ pub(crate) enum Body {
     RankedSize(ShardSize, Option<Vec<Band>>),
     /// A list of [`KeyUses`](slipring_replica::KeyUses) in the shard. It needs version 15.
     Uses(Bytes),
+    /// A question about a shard that has split. The answer is a `ParentLog`. It needs version 15.
+    ParentLog,
+    /// A question for the receiver's part of the `SplitCost`. It needs version 15.
+    SplitCost,
 }
 
 /// Some evictable keys of a shard that are adjacent in the order of eviction. A shard reports its bands in that order.
@@ -312,6 +316,12 @@ impl AdminTask {
 
 pub(crate) fn is_flushing() -> Error {
     Error::unavailable("a shard still removes the keys of a flush; try again")
+}
+
+impl LogMark {
+    pub(crate) fn of((id, totals): (EntryId, Totals)) -> Self {
+        Self { term: id.term, index: id.index, revision: totals.revision, time_ms: totals.time_ms }
+    }
 }
 
 impl Filter {

@@ -12,6 +12,7 @@ use crate::message::{Body, Forwarded, Outcome, encode};
 use crate::queues::{Event, LeaderId};
 use crate::shard::{Report, Shard, is_full, overloaded};
 use crate::sizes::SizeReport;
+use crate::split_cost::SplitCost;
 use crate::watch::Depth;
 use crate::{fill, forward, splitter, uses, watch};
 
@@ -66,6 +67,8 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
         Body::Save { from: first, applied } => {
             answer(shard, (from, id), crate::backup::save(own(), first, applied))
         }
+        Body::ParentLog => answer(shard, (from, id), std::future::ready(Ok(shard.parent_log()))),
+        Body::SplitCost => answer(shard, (from, id), std::future::ready(Ok(SplitCost::of_replica(shard)))),
         Body::Gauge => answer(shard, (from, id), std::future::ready(splitter::gauge(shard))),
         Body::Strays { from: first, revision } => {
             answer(shard, (from, id), splitter::strays(own(), first, revision))

@@ -3,6 +3,7 @@
 //! Lock order: `slot`, then `queues`, `report` or `watches`, then `holds`. Only `slot` is held while the disk works.
 
 pub(crate) mod lineage;
+mod parent_log;
 mod slot;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -149,7 +150,7 @@ impl Shard {
             is_uncounted: AtomicBool::new(false),
             slot: Mutex::default(),
             report: Mutex::default(),
-            holds: Mutex::default(),
+            holds: Mutex::new(parent.map_or_else(Holds::default, |parent| parent.holds.lock().for_half())),
             load: Load::default(),
             awaits_driver: AtomicBool::new(false),
             awaits_forwarder: AtomicBool::new(false),

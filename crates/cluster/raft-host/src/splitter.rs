@@ -23,14 +23,17 @@ use tokio::time::sleep;
 use crate::host::ShardHost;
 use crate::message::{AdminTask, Body};
 use crate::shard::{BucketShards, Shard};
+use crate::split_cost::SplitCost;
 use crate::{admin, forward, transactions};
 
 const QUESTION_PATIENCE: Duration = Duration::from_secs(1);
 const SEARCH_PATIENCE: Duration = Duration::from_secs(10);
-/// The parents stay for so long, because watches read their last changes.
+/// The parents stay for at least this long. A watch that has just begun may not have asked them yet.
 const LINGER: Duration = Duration::from_secs(2);
 /// They wait so long for a replica that has not applied the split. It must fetch its halves after that.
 const LAGGARD_PATIENCE: Duration = Duration::from_secs(10);
+/// They wait this long for the readers of their logs. The halves cannot spread meanwhile, so a slower reader gets a gap.
+const READER_PATIENCE: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A usual shard counts as at least `shard_bytes` divided by this, and as at least so many commands in a second. Less is worth no move.
 const LEAST_BYTES_DIVISOR: u64 = 16;
@@ -90,12 +93,9 @@ pub(crate) async fn strays(shard: Arc<Shard>, from: Position, revision: u64) -> 
     shard.host.local.stores.budget.run(Class::Asked, search).await
 }
 
-/// Whether a split would help. The median ignores a few large keys or tags, which no split could divide.
-///
-/// Without `bytes_max`, no size is a reason.
-fn is_split_due(gauges: &[Gauge], bytes_max: Option<u64>) -> bool {
-    let Some(median) = median(gauges.iter().map(|gauge| gauge.bytes)) else { return false };
-    bytes_max.is_some_and(|bytes_max| median > bytes_max) || gauges.iter().any(|gauge| gauge.is_busy)
+/// The median ignores a few large keys or tags, which no split could divide. Without `bytes_max`, no size is too large.
+fn is_too_large(gauges: &[Gauge], bytes_max: Option<u64>) -> bool {
+    median(gauges.iter().map(|gauge| gauge.bytes)).zip(bytes_max).is_some_and(|(median, most)| median > most)
 }
 
 /// `None` if a value is unknown.
@@ -121,14 +121,13 @@ impl Splitter<'_> {
             return Ok(());
         }
         let may_split = layout.check_shard_split(self.bucket).is_ok();
-        let bytes_max = layout.shard_bytes(self.bucket).filter(|_| layout.splits_by_size(self.bucket));
         match layout.split_stage(self.bucket) {
             Some(SplitStage::Doubled) => self.finish().await,
             Some(SplitStage::Preparing { since }) if may_split => self.double(since).await,
             Some(SplitStage::Preparing { .. }) => Ok(()),
             // A shard without a leader has a worse problem, of which the operator hears elsewhere.
             None => match self.gauges().await.ok().zip(layout.shard_bytes(self.bucket)) {
-                Some((gauges, _)) if may_split && is_split_due(&gauges, bytes_max) => {
+                Some((gauges, _)) if may_split && self.is_due(&layout, &gauges).await => {
                     self.submit(ShardChange::Prepare(count)).await?;
                     let stage = self.host.local.view().layout.split_stage(self.bucket);
                     let Some(SplitStage::Preparing { since }) = stage else { return Ok(()) };
@@ -138,6 +137,16 @@ impl Splitter<'_> {
                 _ => Ok(()),
             },
         }
+    }
+
+    async fn is_due(&self, layout: &Layout, gauges: &[Gauge]) -> bool {
+        let bytes_max = layout.shard_bytes(self.bucket).filter(|_| layout.splits_by_size(self.bucket));
+        let is_large = is_too_large(gauges, bytes_max);
+        if !layout.splits_with_care(self.bucket) {
+            let is_counted = gauges.iter().all(|gauge| gauge.bytes.is_some());
+            return is_large || is_counted && gauges.iter().any(|gauge| gauge.is_busy);
+        }
+        is_large && SplitCost::of_bucket(self.shards).await.is_some_and(|cost| cost.allows_split())
     }
 
     /// Reports the first shard whose weight has changed. Only a bucket that has split is placed by its shards.
@@ -221,6 +230,12 @@ impl Splitter<'_> {
                 sleep(POLL_INTERVAL).await;
             }
         }
+        let parents = self.shards.iter().step_by(2);
+        for parent in parents.filter_map(|half| half.lineage.parent_shard()).collect::<Vec<_>>() {
+            while self.host.local.now().since(began) < READER_PATIENCE && parent.has_reader().await {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
         self.gauges().await?;
         self.submit(ShardChange::Finish(self.shards.len() as u8)).await
     }
@@ -289,7 +304,7 @@ mod tests {
     #[test]
     fn shards_split_by_their_median_size() {
         let is_due = |sizes: &[Option<u64>]| {
-            is_split_due(
+            is_too_large(
                 &sizes.iter().map(|bytes| Gauge { bytes: *bytes, ..Gauge::default() }).collect::<Vec<_>>(),
                 Some(100),
             )
@@ -299,7 +314,7 @@ mod tests {
         assert!(!is_due(&[Some(5_000), Some(3)]), "one large key does not split the bucket again");
         assert!(is_due(&[Some(120), Some(99), Some(101), Some(130)]));
         assert!(!is_due(&[Some(5_000), None]), "an estimate counts for nothing");
-        assert!(!is_split_due(&[Gauge { bytes: Some(u64::MAX), ..Gauge::default() }], None));
+        assert!(!is_too_large(&[Gauge { bytes: Some(u64::MAX), ..Gauge::default() }], None));
     }
 
     #[test]

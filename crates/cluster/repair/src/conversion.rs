@@ -12,6 +12,7 @@ mod delays;
 mod drive;
 mod member;
 mod message;
+mod moved_keys;
 mod translate;
 
 pub use drive::{SwitchCheck, drive_conversions};

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Position, limits, record_name};
+use slipring_model::{Error, ErrorKind, Together, limits, record_name};
 use slipring_replica::transaction::long_subkey;
 use slipring_service::{Access, Footprint, Query, Service};
 
@@ -30,8 +30,8 @@ pub(crate) enum Lookup {
 
 /// The name of the header of a key.
 #[inline]
-pub(crate) fn name_of(key: Bytes) -> Bytes {
-    if let Cow::Owned(name) = record_name::of_key(&key) {
+pub(crate) fn name_of(together: &Together, key: Bytes) -> Bytes {
+    if let Cow::Owned(name) = together.name(&key) {
         return name.into();
     }
     key
@@ -96,7 +96,8 @@ fn check_footprint(
         Footprint::Keys(others) => {
             for other in others {
                 check_key(&other)?;
-                protocol.check_places([target.position, Position::of(&name_of(other))])?;
+                protocol
+                    .check_places([target.position, target.bucket.bucket.policy.together.position(&other)])?;
             }
         }
         Footprint::Header | Footprint::Subkeys(_) | Footprint::All => {}

@@ -11,7 +11,7 @@ use slipring_replica::{Refusal, is_damage};
 use slipring_service::{Access, Service};
 use tokio::sync::oneshot;
 
-use crate::admission::{Lookup, admit, name_of};
+use crate::admission::{Lookup, admit};
 use crate::batch::Batch;
 use crate::batching::list::Kind;
 use crate::batching::mailbox::{Delivery, Letter, Mailbox};
@@ -35,7 +35,7 @@ pub struct Address<'a> {
     pub bucket: BucketId,
     /// The key.
     pub key: &'a Bytes,
-    /// The position of the key. Present only if the key is the name of its own header, as all text is.
+    /// The position of the key, unless a rule of the bucket matches it. Present only if the key needs no escape, as all text.
     pub position: Option<Position>,
     /// The options.
     pub options: &'a CallOptions,
@@ -199,12 +199,11 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
         return reply.now(Err(error));
     }
     requests.hot_keys.note(service, (bucket, key), borrowed);
-    let escaped = position.is_none().then(|| name_of(key.clone()));
-    let name = escaped.as_ref().unwrap_or(key);
-    let target = match Target::of(&arrival.view, bucket, position.unwrap_or_else(|| Position::of(name))) {
-        Ok(target) => target,
+    let (escaped, target) = match Target::of_key(&arrival.view, bucket, key, position) {
+        Ok(found) => found,
         Err(error) => return reply.now(Err(error)),
     };
+    let name = escaped.as_ref().unwrap_or(key);
     let protocol = Protocol::of(target.bucket);
     let lookup = match admit(requests, target, protocol, service, name, borrowed, options) {
         Ok(lookup) => lookup,

@@ -1,5 +1,8 @@
 //! The place of a request's key.
 
+use std::borrow::Cow;
+
+use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Position};
 use slipring_replica::{BucketView, Place, View, switching};
 
@@ -23,6 +26,24 @@ impl<'v> Target<'v> {
             return Err(missing(view, bucket));
         };
         Ok(Self { view, bucket, place, position })
+    }
+
+    /// Looks up the place of a key. Also returns the name of its header, unless that is the key. `position` is that of an `Address`.
+    #[inline(always)]
+    pub(crate) fn of_key(
+        view: &'v View,
+        bucket: BucketId,
+        key: &Bytes,
+        position: Option<Position>,
+    ) -> Result<(Option<Bytes>, Self), Error> {
+        let bucket = view.bucket(bucket).ok_or_else(|| missing(view, bucket))?;
+        let together = &bucket.bucket.policy.together;
+        if let Some(position) = position.filter(|_| !together.matches(key)) {
+            return Ok((None, Self::within(view, bucket, position)));
+        }
+        let name = together.name(key);
+        let target = Self::within(view, bucket, Position::of(&name));
+        Ok((if let Cow::Owned(name) = name { Some(name.into()) } else { None }, target))
     }
 
     /// The target of a key in a bucket of `view`.

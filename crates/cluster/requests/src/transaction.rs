@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check};
-use slipring_model::{BucketId, Error, Position};
+use slipring_model::{BucketId, Error, Position, Together};
 use slipring_service::Service;
 
 use crate::admission::{admit, check_key, name_of};
@@ -33,6 +33,8 @@ pub struct Transaction {
     bucket: BucketId,
     /// Whether its requests were admitted for a strong bucket.
     is_strong: bool,
+    /// The rules by which its keys have got their names.
+    together: Together,
     options: CallOptions,
     body: TransactionBody,
 }
@@ -42,7 +44,9 @@ impl Transaction {
     pub fn new(requests: Arc<Requests>, bucket: BucketId) -> Self {
         let bucket = requests.local.routing.load().layout.conversions().current_id(bucket);
         let is_strong = is_strong(&requests, bucket);
+        let together = requests.local.routing.load().layout.together(bucket).clone();
         Self {
+            together,
             requests,
             bucket,
             is_strong,
@@ -68,7 +72,7 @@ impl Transaction {
     pub fn unless_changed(&mut self, key: Bytes, revision: u64) {
         let allowed = check(Right::Read, Some(self.bucket), &[(&key, KeyUse::READS)], &[]);
         self.body.rejection = self.body.rejection.take().or(allowed.and_then(|()| check_key(&key)).err());
-        self.body.conditions.unchanged.push((name_of(key), revision));
+        self.body.conditions.unchanged.push((name_of(&self.together, key), revision));
     }
 
     /// Drops the changes of the last `count` requests if one of them changes nothing. Only strong buckets can do this.
@@ -126,7 +130,7 @@ impl Transaction {
     fn admit<S: Service>(&self, service: &S, key: Bytes, request: &S::Request) -> Result<Bytes, Error> {
         check_caller(service, self.bucket, &key, request)?;
         self.requests.hot_keys.note(service, (self.bucket, &key), request);
-        let name = name_of(key);
+        let name = name_of(&self.together, key);
         let view = self.requests.local.routing.load();
         let target =
             Target::of(&view, view.layout.conversions().current_id(self.bucket), Position::of(&name))?;
@@ -179,10 +183,14 @@ impl Transaction {
     }
 
     pub(crate) fn add_to(self, committers: &mut Committers) {
-        let Self { requests, bucket, options, body, .. } = self;
+        let Self { requests, bucket, together, options, body, .. } = self;
         let position = body.names().next().map(|name| Position::of(name)).unwrap_or_default();
         let view = requests.local.routing.load();
         match check_resolved(&view, bucket).and_then(|()| Target::of(&view, bucket, position)) {
+            // A conversion has changed the rules since the transaction began.
+            Ok(target) if target.bucket.bucket.policy.together != together => {
+                body.answer(&requests, Err(slipring_replica::switching()));
+            }
             Ok(target) => {
                 let admitted =
                     Admitted { requests: &requests, target, options: &options, began: requests.local.now() };
@@ -201,7 +209,7 @@ pub fn add_commands<C: Commands>(
     commands: C,
 ) -> Delivery<C::Replies> {
     let Transaction { requests, bucket, options, is_strong, .. } = &*transaction;
-    let name = name_of(key.clone());
+    let name = name_of(&transaction.together, key.clone());
     let view = requests.local.routing.load();
     let admitted = if *is_strong || commands.count() == 1 {
         Target::of(&view, view.layout.conversions().current_id(*bucket), Position::of(&name))

@@ -359,6 +359,11 @@ pub(super) fn no_such(name: &str) -> Failure {
 /// Refuses another consistency or number of shards. The check of the whole policy would blame other fields for it.
 fn check_consistency(policy: &BucketPolicy, fields: &serde_json::Map<String, Value>) -> Result<(), Failure> {
     let consistency = if policy.is_strong() { "strong" } else { "quorum" };
+    if fields.contains_key("together") {
+        return Err(Failure::invalid(
+            "together moves keys, so it changes with `slipring bucket convert NAME --set together=PATTERNS`; nothing was changed",
+        ));
+    }
     for (name, own) in
         [("consistency", consistency.to_owned()), ("shards", Value::from(policy.shards).to_string())]
     {

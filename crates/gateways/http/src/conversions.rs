@@ -137,6 +137,9 @@ fn with_preset(present: &BucketPolicy, mut preset: BucketPolicy) -> BucketPolicy
     if present.replicas != ON_ALL_NODES && present.replicas > BucketPolicy::durable().replicas {
         preset.replicas = preset.replicas.max(present.replicas);
     }
+    if preset.is_strong() {
+        preset.together = present.together.clone();
+    }
     preset.with_service(&present.service).with_ttl_ms(present.ttl_ms)
 }
 

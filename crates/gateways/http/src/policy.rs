@@ -49,9 +49,9 @@ impl Splitting {
         let bytes = self.shard_bytes.or(present).unwrap_or(limits::SHARD_BYTES_DEFAULT);
         if !self.is_auto && present.is_none() {
             Err(Failure::invalid("shard_bytes needs shards=auto; nothing was changed"))
-        } else if !policy.is_strong() || policy.service != "kv" {
+        } else if !policy.is_strong() {
             Err(Failure::invalid(
-                "shards=auto needs a strong bucket of the service kv; nothing was changed: see `slipring bucket convert`",
+                "shards=auto needs a strong bucket; nothing was changed: see `slipring bucket convert`",
             ))
         } else if bytes < limits::SHARD_BYTES_MIN {
             Err(Failure::invalid(format!(
@@ -87,7 +87,7 @@ pub(super) fn changed(base: &BucketPolicy, changes: Map<String, Value>) -> Resul
 fn read(name: &str, text: &str) -> Result<Value, Problem> {
     let word = text.trim().to_ascii_lowercase();
     match name {
-        "service" => Ok(text.into()),
+        "service" | "together" => Ok(text.into()),
         "max_bytes" => size::parse(text).map(Value::from),
         "ttl_ms" => duration::milliseconds(text).map(Value::from),
         "replicas" | "shards" | "read_acks" | "write_acks" if word != "all" => {

@@ -43,12 +43,14 @@ impl<S: Sync> FromRequestParts<S> for Watching {
         let Parameters(given): Parameters<Self> = Parameters::from_request_parts(parts, state).await?;
         // A client that reconnects repeats its first URL, so the header counts before the parameter.
         let memory = parts.extensions.get().cloned();
+        let last =
+            parts.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
         if given.cursor.is_some() {
-            let last = parts
-                .headers
-                .get("last-event-id")
-                .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
             return Ok(Self { cursor: last.or(given.cursor), memory, ..given });
+        }
+        // After a split, the ids of a watch of a prefix are cursors.
+        if last.as_ref().is_some_and(|id| id.contains('.')) {
+            return Ok(Self { cursor: last, after: None, shard: None, memory, ..given });
         }
         let after = number(&parts.headers, "last-event-id")?.or(given.after);
         Ok(Self { after, memory, ..given })
@@ -95,12 +97,12 @@ struct WatchEvent {
 /// - Query `prefix`: Watch all keys that begin with the key. `{ type = "boolean", default = false }`
 /// - Query `after`: Send the changes after this revision. Default: the current revision.
 ///   `{ type = "integer", minimum = 0 }`
-/// - Query `shard`: The shard to watch. With several shards, a prefix without a hash tag needs this or cursor.
+/// - Query `shard`: The shard to watch. With several fixed shards, a prefix without a hash tag needs this or cursor.
 ///   `{ type = "integer", minimum = 0, maximum = 63 }`
 /// - Query `cursor`: Watch a prefix in all shards: now, or the cursor of the last event. Each event then has a cursor, which
 ///   is its id, and each change has a shard. `{ pattern = "^(now|[0-9]+([.][0-9]+)*)$" }`
-/// - Header `Last-Event-ID`: As after, and counts before it. With a cursor, it is a cursor too.
-///   `{ type = "integer", minimum = 0 }`
+/// - Header `Last-Event-ID`: As after, and counts before it. With a cursor, or after a split, it is a cursor.
+///   `{ pattern = "^[0-9]+([.][0-9]+)*$" }`
 pub(super) async fn keys(
     State(pages): State<WatchPages>,
     path: KeyPath,
@@ -125,12 +127,12 @@ pub(super) async fn keys(
 /// - Path `bucket`: A strong bucket. `{ example = "default" }`
 /// - Query `after`: Send the changes after this revision. Default: the current revision.
 ///   `{ type = "integer", minimum = 0 }`
-/// - Query `shard`: The shard to watch. A bucket with several shards needs this or cursor.
+/// - Query `shard`: The shard to watch. A bucket with several fixed shards needs this or cursor.
 ///   `{ type = "integer", minimum = 0, maximum = 63 }`
 /// - Query `cursor`: Watch a prefix in all shards: now, or the cursor of the last event. Each event then has a cursor, which
 ///   is its id, and each change has a shard. `{ pattern = "^(now|[0-9]+([.][0-9]+)*)$" }`
-/// - Header `Last-Event-ID`: As after, and counts before it. With a cursor, it is a cursor too.
-///   `{ type = "integer", minimum = 0 }`
+/// - Header `Last-Event-ID`: As after, and counts before it. With a cursor, or after a split, it is a cursor.
+///   `{ pattern = "^[0-9]+([.][0-9]+)*$" }`
 pub(super) async fn bucket(
     State(pages): State<WatchPages>,
     Path(bucket): Path<String>,
@@ -161,7 +163,7 @@ fn events(page: &Page) -> String {
     if page.changes.is_empty() {
         return encode(&WatchEvent {
             kind: "progress",
-            revision: cursor.is_none().then_some(page.revision),
+            revision: Some(page.revision),
             cursor: cursor.map(|cursor| cursor.to_string()),
             ..WatchEvent::default()
         });

@@ -35,9 +35,9 @@ pub(crate) struct Asked {
 /// Some changes, or only the progress of the watch.
 pub(crate) struct Page {
     pub(crate) changes: Vec<Changed>,
-    /// All changes up to this revision are in this page or in earlier ones.
+    /// All changes up to this revision are in this page or in earlier ones. With a `place`, it is the highest of its revisions.
     pub(crate) revision: u64,
-    /// Present in a watch of all shards. `revision` means nothing then.
+    /// Present in a watch of all shards.
     pub(crate) place: Option<Place>,
 }
 
@@ -56,17 +56,16 @@ enum Source {
 
 impl Source {
     fn page(&self, shard: u8, changes: Vec<Changed>) -> Page {
-        match self {
-            Self::Shard(watch) => Page { changes, revision: watch.revision(), place: None },
-            Self::Bucket(watch) => {
-                Page { changes, revision: 0, place: Some(Place { shard, cursor: watch.cursor().clone() }) }
-            }
-        }
+        let (revision, cursor) = match self {
+            Self::Shard(watch) => (watch.revision(), watch.cursor()),
+            Self::Bucket(watch) => (watch.cursor().highest(), Some(watch.cursor())),
+        };
+        Page { changes, revision, place: cursor.map(|cursor| Place { shard, cursor: cursor.clone() }) }
     }
 
     async fn next(&mut self) -> Result<Page, Error> {
         let (shard, changes) = match self {
-            Self::Shard(watch) => (0, watch.next().await?),
+            Self::Shard(watch) => watch.next_of_shard().await?,
             Self::Bucket(watch) => watch.next().await?,
         };
         Ok(self.page(shard, changes))
@@ -153,8 +152,8 @@ async fn next(watch: &mut Source, stopping: &mut Receiver<bool>) -> Result<Page,
 /// A node that finds no leader for long may be cut off. The error then lets its client change to another node.
 async fn page(watch: &mut Source) -> Result<Page, Error> {
     // A watch of all shards has that patience itself.
-    let deadline =
-        Instant::now() + if matches!(watch, Source::Shard(_)) { LEADER_PATIENCE } else { Duration::ZERO };
+    let is_of_one_shard = matches!(watch, Source::Shard(watch) if watch.cursor().is_none());
+    let deadline = Instant::now() + if is_of_one_shard { LEADER_PATIENCE } else { Duration::ZERO };
     loop {
         match watch.next().await {
             Err(error) if error.kind == ErrorKind::Unavailable && Instant::now() < deadline => {

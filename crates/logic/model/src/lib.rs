@@ -23,6 +23,7 @@ pub mod saved_queue;
 mod size_limits;
 mod state_kind;
 mod time;
+mod together;
 mod trace;
 mod versions;
 
@@ -45,5 +46,6 @@ pub use room::{Room, Space};
 pub use size_limits::check_message_size;
 pub use state_kind::StateKind;
 pub use time::{Moment, Timestamp};
+pub use together::Together;
 pub use trace::TraceContext;
 pub use versions::Versions;

@@ -5,7 +5,9 @@ pub const KEY_BYTES_MAX: usize = 4 * 1024;
 /// The longest subkey, in bytes.
 pub const SUBKEY_BYTES_MAX: usize = 4 * 1024;
 /// The longest name of a record, in bytes: a key in which every third byte is escaped, a separator and a subkey.
-pub const RECORD_NAME_BYTES_MAX: usize = KEY_BYTES_MAX * 4 / 3 + 8 + SUBKEY_BYTES_MAX;
+pub const RECORD_NAME_BYTES_MAX: usize = KEY_BYTES_MAX * 4 / 3 + 14 + SUBKEY_BYTES_MAX;
+/// The length of a bucket's `together`, with all its patterns.
+pub const TOGETHER_BYTES_MAX: usize = 1024;
 /// The largest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The largest published message, in bytes.

@@ -69,6 +69,10 @@ impl Position {
             true => Self::of_key(header),
             false => Self::of_key(&record_name::key_of(header)),
         };
+        let position = match record_name::split_slot(header) {
+            (Some(slot), _) => Self(slot.start().0 | position.0 & u64::MAX >> 14),
+            (None, _) => position,
+        };
         subkey.map_or(position, |subkey| position.of_cell(subkey))
     }
 

@@ -3,9 +3,13 @@
 //! The name of the header is the key. The name of a cell is the key, a separator and the subkey. The separator begins with
 //! bytes that no text contains; a key that contains them is escaped.
 //!
+//! If a [rule](crate::Together) decides the slot of a key, its name begins with that slot.
+//!
 //! In a strong bucket, the pages of a collection are the cells of an *object*. No key has the name of an object.
 
 use std::borrow::Cow;
+
+use crate::Slot;
 
 /// The beginning of a separator, and of an escape. None of its endings is a beginning of it, so bytes before it cannot
 /// become a part of it.
@@ -17,8 +21,10 @@ const SEPARATOR: [u8; 4] = [MARK[0], MARK[1], MARK[2], CELL];
 const ESCAPE: u8 = 0;
 /// Begins the name of an object.
 pub const OBJECT: [u8; 4] = [MARK[0], MARK[1], MARK[2], 3];
+/// Begins the name of a key whose slot a rule decides. The slot follows in two bytes of seven bits, which cannot begin a mark.
+const IN_SLOT: [u8; 4] = [MARK[0], MARK[1], MARK[2], 4];
 
-/// The name of the header of a key.
+/// The name of the header of a key that no rule matches.
 #[must_use]
 #[inline]
 pub fn of_key(key: &[u8]) -> Cow<'_, [u8]> {
@@ -36,6 +42,23 @@ pub fn of_key(key: &[u8]) -> Cow<'_, [u8]> {
     }
     name.extend_from_slice(rest);
     Cow::Owned(name)
+}
+
+/// A name with the slot that a rule has chosen.
+pub(crate) fn in_slot(Slot(slot): Slot, name: &[u8]) -> Vec<u8> {
+    [&IN_SLOT, &[(slot >> 7) as u8, slot as u8 & 0x7f][..], name].concat()
+}
+
+/// The slot that a rule has chosen for a record, and its name without that slot.
+#[must_use]
+#[inline]
+pub fn split_slot(name: &[u8]) -> (Option<Slot>, &[u8]) {
+    match name.strip_prefix(&IN_SLOT) {
+        Some([high @ ..0x80, low @ ..0x80, rest @ ..]) => {
+            (Some(Slot(u16::from(*high) << 7 | u16::from(*low))), rest)
+        }
+        _ => (None, name),
+    }
 }
 
 /// The name of a cell. `header` is the name of the header of its key.
@@ -81,7 +104,7 @@ pub fn split(name: &[u8]) -> (&[u8], Option<&[u8]>) {
 #[must_use]
 #[inline]
 pub fn key_of(name: &[u8]) -> Cow<'_, [u8]> {
-    let (header, _) = split(name);
+    let (header, _) = split(split_slot(name).1);
     if mark_in(header).is_none() {
         return Cow::Borrowed(header);
     }

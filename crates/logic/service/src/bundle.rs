@@ -73,6 +73,18 @@ pub struct Scope {
 }
 
 impl Scope {
+    /// Gives other keys their names under the rules of the bucket, which a request does not know.
+    #[inline]
+    pub fn rename(&mut self, together: &slipring_model::Together) {
+        for name in self.names.iter_mut().filter(|_| !together.is_empty()) {
+            if let Some(renamed) = together.rename(name) {
+                *name = renamed.into();
+            }
+        }
+    }
+}
+
+impl Scope {
     /// Whether the copy is the header alone.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -89,6 +89,8 @@ struct Beside<'c> {
     writes_queue: bool,
     writes_lock: bool,
     others: Others<'c>,
+    /// The names of those whose slot a rule decides, by the names that they would have without it.
+    moved_names: BTreeMap<Bytes, Bytes>,
 }
 
 impl Beside<'_> {

@@ -31,7 +31,7 @@ use std::cell::{Cell as Shared, OnceCell, RefCell};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
+use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, Together, limits, record_name};
 
 pub use crate::cell::ShardRecord;
 pub use crate::cell::{Extreme, Intent, Write, score_of, sortable_score};
@@ -103,6 +103,7 @@ pub struct Keyspace<'s> {
     /// The time and the policy. The time stands still.
     pub context: Context,
     source: &'s dyn Source,
+    together: &'s Together,
     /// Whether clients receive events.
     pub wants_events: bool,
     /// See [`Source::merges`].
@@ -199,6 +200,7 @@ impl<'s> Keyspace<'s> {
         Self {
             context,
             source,
+            together: source.together(),
             wants_events,
             merges: source.merges(),
             records_edits: source.records_edits(),
@@ -305,13 +307,26 @@ impl<'s> Keyspace<'s> {
         let (mut keys, next) = self.source.keys(from)?;
         let state = self.state.borrow();
         let is_within = |key: &Bytes| {
-            let position = Position::of(&record_name::of_key(key));
+            let position = self.position(key);
             from <= position && next.is_none_or(|next| position < next)
         };
         keys.retain(|key| state.keys.number_of(key).is_none());
         let known = state.keys.all.iter().filter(|(key, entry)| entry.header.is_some() && is_within(key));
         keys.extend(known.map(|(key, _)| key.clone()));
         Ok((keys, next))
+    }
+
+    /// The position of a key. Scans list keys in this order.
+    pub fn position(&self, key: &[u8]) -> Position {
+        self.together.position(key)
+    }
+
+    #[inline]
+    fn name_of(&self, key: &Bytes) -> Bytes {
+        match self.together.name(key) {
+            std::borrow::Cow::Borrowed(_) => key.clone(),
+            std::borrow::Cow::Owned(name) => name.into(),
+        }
     }
 
     /// The number of keys with a value, if that is known without a scan.
@@ -356,12 +371,12 @@ impl<'s> Keyspace<'s> {
     /// The uses of a key, if it exists and its bucket tracks them.
     pub fn usage(&self, key: &Bytes) -> Result<Option<KeyUsage>, Error> {
         let written_at_ms = self.get(key)?.map(|header| header.written_at_ms);
-        Ok(written_at_ms.and_then(|at_ms| self.source.usage(&name_of(key), at_ms)))
+        Ok(written_at_ms.and_then(|at_ms| self.source.usage(&self.name_of(key), at_ms)))
     }
 
     /// Asks for the removal of the expired fields of a hash at this time, even if no command comes.
     pub fn note_field_expiry(&self, key: &Bytes, at_ms: u64) {
-        self.source.note_field_expiry(&name_of(key), at_ms);
+        self.source.note_field_expiry(&self.name_of(key), at_ms);
     }
 
     /// Notes an event.
@@ -375,7 +390,7 @@ impl<'s> Keyspace<'s> {
 
     /// Whether a stored key may have cells of a service, such as the messages of a queue. Redis commands see only its header.
     pub fn has_service_cells(&self, key: &Bytes) -> Result<bool, Error> {
-        self.source.has_service_cells(&name_of(key))
+        self.source.has_service_cells(&self.name_of(key))
     }
 
     /// Whether a key is a queue. Redis commands see only its header.
@@ -399,7 +414,7 @@ impl<'s> Keyspace<'s> {
 
     /// Asks for a wake-up when one of the keys changes. It may come without a change, or not at all.
     pub fn wait(&self, waiter: Waiter, keys: &[Bytes], is_exclusive: bool) {
-        let names = keys.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))).collect();
+        let names = keys.iter().map(|key| Bytes::copy_from_slice(&self.together.name(key))).collect();
         self.state.borrow_mut().outcome.waits.push(Wait { waiter, names, is_exclusive });
     }
 
@@ -474,7 +489,7 @@ impl<'s> Keyspace<'s> {
     fn note_use(&self, key: &Bytes, entry: &mut Entry) {
         entry.used_by = self.using_command.get();
         if entry.header.is_some() && !self.merges {
-            let position = entry.record.map_or_else(|| Position::of(&name_of(key)), |record| record.position);
+            let position = entry.record.map_or_else(|| self.position(key), |record| record.position);
             self.source.note_use(position);
         }
     }
@@ -483,7 +498,7 @@ impl<'s> Keyspace<'s> {
         if key.len() > limits::KEY_BYTES_MAX {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
         }
-        let name = name_of(key);
+        let name = self.name_of(key);
         let (header, record) = self.source.header_with_record(&name, self.context.now_ms)?;
         let is_partial =
             header.as_ref().is_some_and(|header| header.kind != Kind::String && header.value.is_empty());
@@ -568,13 +583,6 @@ pub fn undeclared() -> Error {
 
 fn too_large(problem: &str) -> Error {
     Error::new(ErrorKind::Invalid, format!("the request {problem}; nothing was done, split it"))
-}
-
-fn name_of(key: &Bytes) -> Bytes {
-    match record_name::of_key(key) {
-        std::borrow::Cow::Borrowed(_) => key.clone(),
-        std::borrow::Cow::Owned(name) => name.into(),
-    }
 }
 
 /// The name of a page's record. Its subkey is the number without leading zeros.

@@ -333,7 +333,8 @@ enum BucketCommand {
         /// max_bytes, consistency (quorum or strong), shards (a number, or auto), shard_bytes, service, scope (local, or global for all clusters of a federation),
         /// quorum (strict, or sloppy to accept writes while their replicas are away), reads (quorum, or lease so that the
         /// leaders of a strong bucket answer without a round trip), eviction (the Redis policy by which a strong bucket evicts at
-        /// max_bytes, such as allkeys-lru), limit_scope (bucket, or shared among strong buckets with the same limit).
+        /// max_bytes, such as allkeys-lru), limit_scope (bucket, or shared among strong buckets with the same limit),
+        /// together (patterns such as bull:*:, whose keys stay in one shard).
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
         /// The number by which Redis clients select it. By default, one above all earlier numbers.
@@ -359,7 +360,8 @@ enum BucketCommand {
         #[arg(long, value_name = "COPIES", value_parser = copies::parse, required_unless_present = "policy")]
         replicas: Option<u8>,
         /// A new value for max_bytes, eviction, limit_scope, replicas or reads (quorum or lease), as FIELD=VALUE. max_bytes=null lifts the limit.
-        /// shards=auto lets the shards split above shard_bytes (1GiB) or under load, and their present number ends that.
+        /// shards=auto lets the bucket spread over more nodes, and its present number of shards ends that. With shard_bytes, it splits
+        /// above that size or under load, whatever that costs.
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
         #[command(flatten)]

@@ -82,3 +82,17 @@ fn write_to_the_parent_after_a_split_is_caught() {
             .any(|verdict| verdict.is_err_and(|violation| ["cycles", "lists"].contains(&violation.checker)))
     );
 }
+
+#[test]
+fn watches_go_on_through_splits_and_a_repeated_change_is_caught() {
+    let options = Options { plan: Some(Plan::default()), ..Options::default() };
+    let report = run(0, &options, Shards::Auto, None);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    let count = |name| report.counts.get(name).copied().unwrap_or(0);
+    assert!(count("splits of shards") > 0 && count("counts watched") > 100, "{report}");
+    assert_eq!(count("watches that ended"), 0, "{report}");
+    let mut verdicts = [0, 6, 12]
+        .into_iter()
+        .map(|seed| run(seed, &options, Shards::Auto, Some(Bug("HalvesRepeatParent"))).verdict);
+    assert!(verdicts.any(|verdict| verdict.is_err_and(|violation| violation.checker == "no_broken_answer")));
+}

@@ -3,22 +3,28 @@
 //! The logs of its shards end at one time. A transaction across shards may have its decision before that time, and the entries that
 //! store some of its writes after it. Those writes are in the ledgers then, and become one more layer.
 //!
+//! A part is a shard of the backup. If that has split by the moment, the logs of its halves follow its own.
+//!
 //! Invariant: a cut contains all writes of a transaction, or none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slipring_model::{SLOT_COUNT, limits, planted};
+use bytes::Bytes;
+use slipring_model::{Position, SLOT_COUNT, limits, planted};
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::is_flush_mark;
 use slipring_service::ledger::{self, Line, ShardWrites};
 use tempfile::TempDir;
 
+use crate::archive::Archive;
 use crate::error::Error;
 use crate::files::Files;
 use crate::layers::{Layer, State, placed};
 use crate::manifest::{Log, Part};
 use crate::replay::{SORTED_BYTES, layer_of, layers_of};
+use crate::splices;
 use crate::target::Target;
+use crate::timeline::ShardLog;
 
 /// The size of the files of a sorted log. Many are open at a time.
 const SCRATCH_FILE_BYTES: usize = 256 * 1024;
@@ -31,7 +37,15 @@ const ABOVE_SAVED: u64 = ledger::PROVISIONAL_REVISION_MIN;
 pub(super) struct Source<'s> {
     pub(super) files: Files<'s>,
     pub(super) part: &'s Part,
-    pub(super) logs: Vec<(Files<'s>, &'s Log)>,
+    pub(super) logs: Logs<'s>,
+}
+
+/// A [`ShardLog`] with the folders of its files.
+pub(super) struct Logs<'s> {
+    /// The first position of the shard.
+    pub(super) start: Position,
+    pub(super) runs: Vec<(Files<'s>, &'s Log)>,
+    pub(super) halves: Vec<Self>,
 }
 
 /// One part at the chosen moment.
@@ -40,8 +54,26 @@ pub(super) struct Cut<'s> {
     /// The folder of the later layers.
     scratch: Option<(Target, TempDir)>,
     later: Vec<Layer>,
-    /// The keys up to this revision are deleted.
-    pub(super) flushed_until: u64,
+    /// For the first position of each shard that it had then: the keys up to this revision are deleted.
+    flushed_until: BTreeMap<Position, u64>,
+}
+
+/// The flush marks and the lines of ledgers, by their names.
+type Bookkeeping = BTreeMap<Bytes, SavedRecord>;
+
+impl<'s> Logs<'s> {
+    pub(super) fn of(archive: &'s Archive, log: &ShardLog<'s>) -> Self {
+        Self {
+            start: log.start(),
+            runs: log.runs.iter().map(|run| (archive.files(run.chain), run.log)).collect(),
+            halves: log.halves.iter().map(|half| Self::of(archive, half)).collect(),
+        }
+    }
+
+    /// Its runs, and those of all its descendants.
+    pub(super) fn all(&self) -> Vec<(Files<'s>, &'s Log)> {
+        self.runs.iter().copied().chain(self.halves.iter().flat_map(Self::all)).collect()
+    }
 }
 
 /// The parts at a Unix millisecond, or at the ends of their logs.
@@ -49,22 +81,33 @@ pub(super) fn cut<'s>(sources: &'s [Source<'s>], at_ms: Option<u64>) -> Result<V
     let mut cuts = Vec::new();
     let mut ledgers = Vec::new();
     for source in sources {
-        let mut cut = Cut { source, scratch: None, later: Vec::new(), flushed_until: 0 };
-        if source.logs.iter().any(|(_, log)| !log.files.is_empty()) {
-            cut.later = layers_of(&source.logs, at_ms, cut.scratch()?, SORTED_BYTES)?;
+        let flushed_until = BTreeMap::from([(source.logs.start, 0)]);
+        let mut cut = Cut { source, scratch: None, later: Vec::new(), flushed_until };
+        let mut bookkeeping = cut.read_first_slot()?;
+        cut.replay(&source.logs, at_ms, &mut bookkeeping)?;
+        let mut lines = Vec::new();
+        for (position, record) in
+            bookkeeping.into_values().filter(|record| !record.writes.is_empty()).map(placed)
+        {
+            if is_flush_mark(&record.name) {
+                cut.flush_shard(position, record.revision);
+            } else {
+                lines.push((position, Line::decode(&record.value()).map_err(|_| malformed())?));
+            }
         }
-        ledgers.push(cut.read_first_slot()?);
+        ledgers.push(lines);
         cuts.push(cut);
     }
-    let decided = |line: &Line| if let Line::Committed { id, .. } = line { Some(*id) } else { None };
+    let decided =
+        |(_, line): &(_, Line)| if let Line::Committed { id, .. } = line { Some(*id) } else { None };
     let committed: BTreeSet<_> = ledgers.iter().flatten().filter_map(decided).collect();
     for (cut, lines) in cuts.iter_mut().zip(ledgers) {
         // Planted bug: a restore ignores the prepared writes of committed transactions.
-        for line in lines.into_iter().filter(|_| !planted("RestoreIgnoresPrepared")) {
+        for (position, line) in lines.into_iter().filter(|_| !planted("RestoreIgnoresPrepared")) {
             if let Line::Prepared { id, writes, .. } = line
                 && committed.contains(&id)
             {
-                cut.add(&writes)?;
+                cut.add(position, &writes)?;
             }
         }
     }
@@ -81,6 +124,45 @@ impl Cut<'_> {
         State::of(part.layers.iter().map(|layer| (*files, layer)).chain(later))
     }
 
+    /// Whether a flush has deleted a header.
+    pub(super) fn is_flushed(&self, position: Position, header: &SavedRecord) -> bool {
+        let shard = self.flushed_until.range(..=position).next_back();
+        shard.is_some_and(|(_, until)| (1..=*until).contains(&header.revision))
+    }
+
+    fn flush_shard(&mut self, within: Position, until: u64) {
+        if let Some((_, flushed_until)) = self.flushed_until.range_mut(..=within).next_back() {
+            *flushed_until = until;
+        }
+    }
+
+    /// Adds the entries of a shard and its descendants up to a moment.
+    fn replay(
+        &mut self,
+        logs: &Logs<'_>,
+        at_ms: Option<u64>,
+        bookkeeping: &mut Bookkeeping,
+    ) -> Result<(), Error> {
+        // The first entry of a half has the time of the split.
+        let mut has_begun = false;
+        if logs.runs.iter().any(|(_, log)| !log.files.is_empty()) {
+            let layers = layers_of(&logs.runs, at_ms, self.scratch()?, SORTED_BYTES, &mut |entry| {
+                has_begun = true;
+                for record in entry.records.iter().filter(|record| is_bookkeeping(record)) {
+                    let earlier = bookkeeping.remove(&record.name);
+                    bookkeeping.insert(record.name.clone(), splices::apply(earlier, record.clone()));
+                }
+            })?;
+            self.later.extend(layers);
+        }
+        if has_begun {
+            self.flushed_until.insert(logs.start, 0);
+        }
+        // Planted bug: a restore ends at a split.
+        let mut halves = logs.halves.iter().filter(|_| !planted("RestoreEndsAtSplit"));
+        halves.try_for_each(|half| self.replay(half, at_ms, bookkeeping))
+    }
+
     fn scratch(&mut self) -> Result<Files<'_>, Error> {
         let scratch = match self.scratch.take() {
             Some(known) => known,
@@ -95,31 +177,27 @@ impl Cut<'_> {
         Ok(scratch_files(self.source.files, &self.scratch.insert(scratch).0))
     }
 
-    /// Notes the flush mark, and returns the ledger. Both lie in the first slot of their shard, but not before all keys.
-    fn read_first_slot(&mut self) -> Result<Vec<Line>, Error> {
+    /// Reads the saved flush mark and ledger. Both lie in the first slot of their shard, but not before all keys.
+    fn read_first_slot(&self) -> Result<Bookkeeping, Error> {
         let mut state = self.open()?;
-        let mut flushed_until = 0;
-        let mut lines = Vec::new();
+        let mut bookkeeping = Bookkeeping::new();
         if let Some(slot) =
             state.cells.peek().map(|(at, _)| at.slot()).filter(|slot| slot.0 % SHARD_SLOTS_MIN == 0)
         {
             while let Some((_, cell)) = state.cells.next_if(|(at, _)| at.slot() == slot)? {
-                if is_flush_mark(&cell.name) {
-                    flushed_until = cell.revision;
-                } else if ledger::line_number(&cell.name).is_some() {
-                    lines.push(Line::decode(&cell.value()).map_err(|_| malformed())?);
+                if is_bookkeeping(&cell) {
+                    bookkeeping.insert(cell.name.clone(), cell);
                 }
             }
         }
-        drop(state);
-        self.flushed_until = flushed_until;
-        Ok(lines)
+        Ok(bookkeeping)
     }
 
-    /// Adds prepared writes. Their keys were locked, so no saved change of them is later, and no other prepared one exists.
-    fn add(&mut self, writes: &ShardWrites) -> Result<(), Error> {
+    /// Adds prepared writes from the ledger at a position. Their keys were locked, so no saved change of them is later, and no other
+    /// prepared one exists.
+    fn add(&mut self, ledger: Position, writes: &ShardWrites) -> Result<(), Error> {
         if writes.flushes {
-            self.flushed_until = ABOVE_SAVED;
+            self.flush_shard(ledger, ABOVE_SAVED);
         }
         let mut records = BTreeMap::new();
         for change in &writes.changes {
@@ -131,6 +209,10 @@ impl Cut<'_> {
         self.later.push(layer);
         Ok(())
     }
+}
+
+fn is_bookkeeping(record: &SavedRecord) -> bool {
+    is_flush_mark(&record.name) || ledger::line_number(&record.name).is_some()
 }
 
 fn scratch_files<'f>(files: Files<'f>, target: &'f Target) -> Files<'f> {
@@ -146,11 +228,10 @@ fn malformed() -> Error {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use slipring_model::{Bug, Position};
+    use slipring_model::Bug;
     use slipring_node::backup::{LogMark, SavedEntry};
     use slipring_service::Cell;
-    use slipring_service::keyspace::ShardRecord;
+    use slipring_service::keyspace::{ShardRecord, flush_mark};
     use slipring_service::ledger::{RecordChange, TransactionId};
 
     use super::*;
@@ -196,30 +277,74 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let target = Target::folder(folder.path()).expect("a target");
         let files = Files { target: &target, key: None, chain: "c", file_bytes: 1000, uploads: None };
-        let logs = entries.map(|entries| {
-            let mut writer = Writer::default();
-            let mut last = LogMark::default();
-            for (time_ms, records) in entries {
-                last = LogMark { index: last.index + 1, time_ms, ..last };
-                writer.add(files, &SavedEntry { mark: last, records }).expect("added");
-            }
-            writer.flush(files).expect("written");
-            Log { files: writer.written, whole: LogMark::default(), last, until_ms: 4 }
-        });
+        let logs = entries.map(|entries| log_of(files, entries.into()));
         let part = Part::default();
-        let sources = logs.each_ref().map(|log| Source { files, part: &part, logs: vec![(files, log)] });
-        let keys_at = |at_ms| {
-            let mut keys = Vec::new();
-            for cut in cut(&sources, Some(at_ms)).expect("cut") {
-                let mut state = cut.open().expect("opened");
-                while let Some((_, record)) = state.headers.next_if(|_| true).expect("read") {
+        let source = |(start, log)| Source {
+            files,
+            part: &part,
+            logs: Logs { start, runs: vec![(files, log)], halves: Vec::new() },
+        };
+        let sources: Vec<_> = [first, second].into_iter().zip(&logs).map(source).collect();
+        (0..=4).map(|at_ms| keys_at(&sources, at_ms)).collect()
+    }
+
+    fn log_of(files: Files<'_>, entries: Vec<(u64, Vec<SavedRecord>)>) -> Log {
+        let mut writer = Writer::default();
+        let mut last = LogMark::default();
+        for (time_ms, records) in entries {
+            last = LogMark { index: last.index + 1, time_ms, ..last };
+            writer.add(files, &SavedEntry { mark: last, records }).expect("added");
+        }
+        writer.flush(files).expect("written");
+        Log { files: writer.written, whole: LogMark::default(), last, until_ms: last.time_ms }
+    }
+
+    fn keys_at(sources: &[Source<'_>], at_ms: u64) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        for cut in cut(sources, Some(at_ms)).expect("cut") {
+            let mut state = cut.open().expect("opened");
+            while let Some((position, record)) = state.headers.next_if(|_| true).expect("read") {
+                if !cut.is_flushed(position, &record) {
                     keys.push(record.name);
                 }
             }
-            keys.sort();
-            keys
+        }
+        keys.sort();
+        keys
+    }
+
+    /// The keys at each millisecond, in a shard that flushes at 2 and splits at 4. Its lower half flushes again at 6.
+    fn keys_through_a_split() -> Vec<String> {
+        let [lower, upper] = [0, 1].map(|shard| *Position::of_shard(shard, 2).start());
+        let put = |name: &[u8], revision| {
+            SavedRecord::of(name, &Cell::decode(&stored(revision, b"1")).expect("a cell"))
         };
-        (0..=4).map(keys_at).collect()
+        // b and c lie in the lower half, a and d in the upper one.
+        let entries = [
+            vec![
+                (1, vec![put(b"a", 1)]),
+                (2, vec![put(&flush_mark(lower), 2)]),
+                (3, vec![put(b"b", 3)]),
+                (4, vec![put(&flush_mark(upper), 2)]),
+            ],
+            vec![(4, vec![]), (6, vec![put(&flush_mark(lower), 9)]), (7, vec![put(b"c", 10)])],
+            vec![(4, vec![]), (5, vec![put(b"d", 5)])],
+        ];
+        let folder = tempfile::tempdir().expect("a folder");
+        let target = Target::folder(folder.path()).expect("a target");
+        let files = Files { target: &target, key: None, chain: "c", file_bytes: 1000, uploads: None };
+        let [parent, first, second] = entries.map(|entries| log_of(files, entries));
+        let half = |start, log| Logs { start, runs: vec![(files, log)], halves: Vec::new() };
+        let logs = Logs { halves: vec![half(lower, &first), half(upper, &second)], ..half(lower, &parent) };
+        let sources = [Source { files, part: &Part::default(), logs }];
+        (1..=7).map(|at_ms| String::from_utf8(keys_at(&sources, at_ms).concat()).expect("text")).collect()
+    }
+
+    #[test]
+    fn each_half_has_its_own_flushes() {
+        assert_eq!(keys_through_a_split(), ["a", "", "b", "b", "bd", "d", "cd"]);
+        let _planted = Bug("RestoreEndsAtSplit").plant();
+        assert_ne!(keys_through_a_split().last().map(String::as_str), Some("cd"));
     }
 
     #[test]

@@ -91,8 +91,8 @@ impl Filling<'_, '_> {
             if count % CLOCK_KEYS == 0 && start > from && self.noted.elapsed() >= NOTE_INTERVAL {
                 self.note(start)?;
             }
-            while let Some((_, header)) = state.headers.next_if(|(at, _)| *at <= end)? {
-                if start >= from && !(1..=cut.flushed_until).contains(&header.revision) {
+            while let Some((position, header)) = state.headers.next_if(|(at, _)| *at <= end)? {
+                if start >= from && !cut.is_flushed(position, &header) {
                     owners.extend(header.has_cells.then(|| header.clone()));
                     self.keys += u64::from(record_name::is_key(&header.name));
                     if !strings::is_paged(&header) {

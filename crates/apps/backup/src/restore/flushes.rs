@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::RangeInclusive;
 
-use slipring_model::record_name;
+use slipring_model::{Position, record_name};
 use slipring_node::backup::SavedEntry;
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::is_flush_mark;
 use slipring_service::ledger::{self, Line};
 
-use super::cut::Source;
+use super::cut::{Logs, Source};
 use crate::error::Error;
 use crate::layers::State;
 use crate::replay::each_entry;
@@ -28,13 +28,14 @@ pub(super) const FLUSH_SPAN_MS: u64 = 2_000;
 struct Sample(HashMap<u64, SampledKey>);
 
 struct SampledKey {
+    position: Position,
     expires_at: Option<u64>,
     /// Whether no archived entry has written it.
     is_from_backup: bool,
 }
 
 /// What the log of one shard shows. All times are Unix milliseconds.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Findings {
     /// The entries with the record of a flush.
     recorded_ms: Vec<u64>,
@@ -42,15 +43,24 @@ struct Findings {
     emptied_ms: Vec<u64>,
     /// The times without any key. Close ones are joined.
     empty: Vec<RangeInclusive<u64>>,
+    /// The revision after the last entry.
+    revision: u64,
 }
 
 /// The Unix milliseconds at which the flushes after the backup begin. Without `has_plain_keys`, only recorded flushes count, because
 /// the buckets of locks and queues become empty all the time.
 pub(super) fn find(sources: &[Source<'_>], has_plain_keys: bool) -> Result<Vec<u64>, Error> {
-    if sources.iter().flat_map(|source| source.logs.iter().skip(1)).all(|(_, log)| log.files.is_empty()) {
+    if sources
+        .iter()
+        .flat_map(|source| source.logs.all().into_iter().skip(1))
+        .all(|(_, log)| log.files.is_empty())
+    {
         return Ok(Vec::new());
     }
-    let shards = sources.iter().map(search).collect::<Result<Vec<_>, _>>()?;
+    let mut shards = Vec::new();
+    for source in sources {
+        shards.extend(search(source)?);
+    }
     Ok(flushes_of(&shards, has_plain_keys))
 }
 
@@ -67,7 +77,8 @@ fn flushes_of(shards: &[Findings], has_plain_keys: bool) -> Vec<u64> {
     flushes
 }
 
-fn search(source: &Source<'_>) -> Result<Findings, Error> {
+/// The findings for each shard at the end of the logs. Those of a half include those of its parent.
+fn search(source: &Source<'_>) -> Result<Vec<Findings>, Error> {
     let mut sample = Sample::default();
     let mut state = State::of(source.part.layers.iter().map(|layer| (source.files, layer)))?;
     while sample.0.len() < SAMPLE_KEYS_MAX
@@ -79,18 +90,36 @@ fn search(source: &Source<'_>) -> Result<Findings, Error> {
     let mut findings = Findings::default();
     findings.note_emptiness(sample.0.is_empty(), 0);
     let saved_index = source.part.log.as_ref().map_or(0, |log| log.last.index);
-    each_entry(&source.logs, None, &mut |entry| {
+    search_logs(&source.logs, saved_index, sample, findings)
+}
+
+fn search_logs(
+    logs: &Logs<'_>,
+    saved_index: u64,
+    mut sample: Sample,
+    mut findings: Findings,
+) -> Result<Vec<Findings>, Error> {
+    each_entry(&logs.runs, None, &mut |entry| {
         findings.note(&entry, entry.mark.index <= saved_index, &mut sample);
         Ok(())
     })?;
-    Ok(findings)
+    let [lower, upper] = logs.halves.as_slice() else { return Ok(vec![findings]) };
+    let upper_sample = Sample(sample.0.extract_if(|_, key| key.position >= upper.start).collect());
+    let mut all = search_logs(lower, saved_index, sample, findings.clone())?;
+    all.extend(search_logs(upper, saved_index, upper_sample, findings)?);
+    Ok(all)
 }
 
 impl Sample {
     fn add(&mut self, record: &SavedRecord, is_from_backup: bool) {
         let Some(write) = record.writes.last() else { return };
         if record_name::is_key(&record.name) && self.0.len() < SAMPLE_KEYS_MAX {
-            self.0.insert(hash_of(record), SampledKey { expires_at: write.expires_at, is_from_backup });
+            let key = SampledKey {
+                position: Position::of(&record.name),
+                expires_at: write.expires_at,
+                is_from_backup,
+            };
+            self.0.insert(hash_of(record), key);
         }
     }
 
@@ -122,8 +151,12 @@ impl Sample {
 impl Findings {
     fn note(&mut self, entry: &SavedEntry, is_from_backup: bool, sample: &mut Sample) {
         let at_ms = entry.mark.time_ms;
-        let has_mark =
-            entry.records.iter().any(|record| is_flush_mark(&record.name) && !record.writes.is_empty());
+        // A split copies the mark of an earlier flush, and that copy keeps its revision.
+        let is_new_mark = |record: &SavedRecord| {
+            is_flush_mark(&record.name) && !record.writes.is_empty() && record.revision > self.revision
+        };
+        let has_mark = entry.records.iter().any(is_new_mark);
+        self.revision = entry.mark.revision;
         if has_mark {
             // The later entries that remove these keys belong to the same flush.
             sample.0.clear();

@@ -34,6 +34,7 @@ pub(super) fn fits(present: &BucketPolicy, saved: &BucketPolicy) -> bool {
     present.service == saved.service
         && present.is_strong() == saved.is_strong()
         && present.on_full == saved.on_full
+        && (saved.together.is_empty() || present.together == saved.together)
 }
 
 pub(super) fn is_convertible(present: &BucketPolicy, saved: &BucketPolicy) -> bool {

@@ -47,7 +47,8 @@ impl Deletions {
     pub(super) fn flush(&self, archiver: &mut Archiver<'_>) -> Result<(), crate::error::Error> {
         let layout = self.node.layout();
         let is_read = |PendingDeletion { bucket, asked_at, .. }: &mut PendingDeletion| {
-            archiver.has_read(*bucket, *asked_at) || is_set_aside(&layout, *bucket) && !archiver.has(*bucket)
+            archiver.has_read(&layout, *bucket, *asked_at)
+                || is_set_aside(&layout, *bucket) && !archiver.has(*bucket)
         };
         let ready: Vec<_> = self.pending().extract_if(.., is_read).collect();
         if !ready.is_empty() {

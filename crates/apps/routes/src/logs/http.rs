@@ -66,6 +66,7 @@ struct History {
     log_key: String,
     next: u64,
     size: u64,
+    slot: u16,
 }
 
 #[derive(Serialize)]
@@ -281,7 +282,7 @@ async fn enable(
 /// - Query `from`: The first index to search. `{ type = "integer", minimum = 0, default = 0 }`
 /// - Query `key_encoding`: The encoding of the key. `{ enum = ["text", "base64"], default = "text" }`
 /// - 200: entries, each with index, entry and proof. Ask again from next while that is below size. is_behind is true
-///   if the log may lack the latest changes.
+///   if the log may lack the latest changes. slot is where the bucket stores the key.
 /// - 400: The bucket is not strong.
 /// - 404: The bucket has no log.
 /// - 503: The bucket of the logs does not answer.
@@ -297,14 +298,14 @@ async fn history(
     const NO_HISTORY: &str =
         "no bucket with this name has a log; `slipring log enable --bucket NAME --values` begins one";
     let page = Logs::of(&node)?.history(&bucket, &key, query.from).await?;
-    let HistoryPage { entries, next, size, key, is_behind } =
+    let HistoryPage { entries, next, size, key, is_behind, slot } =
         page.ok_or_else(|| Failure::not_found(NO_HISTORY))?;
     let entries = entries.into_iter().map(|HistoryEntry { index, entry, proof }| ProvedEntry {
         entry: String::from_utf8_lossy(&entry).into_owned(),
         index,
         proof: proof.map(|proof| proof.to_string()),
     });
-    Ok(Json(History { entries: entries.collect(), is_behind, log_key: key.to_string(), next, size }))
+    Ok(Json(History { entries: entries.collect(), is_behind, log_key: key.to_string(), next, size, slot }))
 }
 
 /// Ends the log _bucket.NAME. Its entries stay.

@@ -56,14 +56,14 @@ impl Partition {
         self.count.into()
     }
 
-    /// Whether a key belongs to the partition.
+    /// Whether a key belongs to the partition. For a key that matches the bucket's `together`, ask `partition_of` instead.
     #[must_use]
     pub fn contains(self, key: impl AsRef<[u8]>) -> bool {
-        Self::of(key.as_ref(), self.count) == self
+        Self::of(Slot::of(key.as_ref()), self.count) == self
     }
 
-    fn of(key: &[u8], count: u16) -> Self {
-        Self { index: Slot::of(key).0 / (SLOT_COUNT / count), count }
+    fn of(Slot(slot): Slot, count: u16) -> Self {
+        Self { index: slot / (SLOT_COUNT / count), count }
     }
 
     pub(crate) fn slots(self) -> RangeInclusive<u16> {
@@ -78,11 +78,12 @@ impl Partition {
 /// `Invalid`: the bucket was deleted.
 pub fn partition_of(node: &Node, bucket: BucketId, key: &[u8]) -> Result<Partition, Error> {
     let view = node.running.local.view();
-    let count = match current(&view, bucket)?.shards {
+    let known = current(&view, bucket)?;
+    let count = match known.shards {
         Some(shards) => shards.into(),
         None => view.layout.partition_count(),
     };
-    Ok(Partition::of(key, count))
+    Ok(Partition::of(known.bucket.policy.together.slot(key), count))
 }
 
 /// Begins to follow a node's partitions of a bucket.

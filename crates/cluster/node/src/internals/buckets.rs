@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_accounts::{Right, check};
 use slipring_model::bucket::{Durability, ReadMode, SizeLimit};
-use slipring_model::{BucketId, BucketPolicy, Error, Position, record_name};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Position};
 use slipring_replica::KeyTotals;
 use slipring_requests::{CallOptions, Region, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
@@ -165,7 +165,7 @@ impl<'n> Internals<'n> {
     #[must_use]
     pub fn gains_from_batch(self, bucket: BucketId, key: &[u8]) -> bool {
         let view = self.node.running.local.routing.load();
-        let Some((known, place)) = view.place(bucket, Position::of(&record_name::of_key(key))) else {
+        let Some((known, place)) = view.place(bucket, view.layout.together(bucket).position(key)) else {
             return false;
         };
         let policy = &known.bucket.policy;
@@ -179,7 +179,7 @@ impl<'n> Internals<'n> {
     pub fn may_need_stand_ins(self, bucket: BucketId, key: &[u8]) -> bool {
         let local = &self.node.running.local;
         let view = local.routing.load();
-        view.place(bucket, Position::of(&record_name::of_key(key))).is_some_and(|(_, place)| {
+        view.place(bucket, view.layout.together(bucket).position(key)).is_some_and(|(_, place)| {
             place.is_sloppy && !place.members().all(|node| local.peering.is_reachable(node))
         })
     }
@@ -198,7 +198,7 @@ impl<'n> Internals<'n> {
     /// Whether this node knows a leader for the shard of a key.
     #[must_use]
     pub fn has_shard_leader(self, bucket: BucketId, key: &[u8]) -> bool {
-        self.node.running.shards.leader(bucket, Position::of(&record_name::of_key(key))).is_some()
+        self.node.running.shards.leader(bucket, self.node.layout().together(bucket).position(key)).is_some()
     }
 
     /// Sets whether the shards of a bucket record the edits of collections. Returns when the members that answer know it.
@@ -253,6 +253,11 @@ impl<'n> Internals<'n> {
             check(Right::Manage, None, &[], &[])?;
             for application in self.node.running.applications().into_iter().filter(|_| shard_bytes.is_some())
             {
+                // Blobs, audit logs and unique names rely on their shards.
+                if self.is_strong_bucket_of(bucket, application.service()) {
+                    let message = "the bucket of a built-in application cannot split; nothing was changed";
+                    return Err(Error::new(ErrorKind::Invalid, message));
+                }
                 application.prepare_splits(bucket).await?;
             }
             self.node.commit_edit(Edit::ShardBytes { bucket, shard_bytes, expected_epoch }).await.map(drop)

@@ -85,6 +85,9 @@ impl JobRunner<'_> {
                     note_uses(ctx, &found, proposal.now_ms());
                 }
                 ctx.shard.load.add(Counted::Joined, usize::from(*is_first));
+                if *is_first {
+                    ctx.shard.load.sample_transaction(ctx.local.now());
+                }
                 let clock =
                     Reading { now_ms: proposal.now_ms(), lag_ms: ctx.shard.lag_ms.load(Ordering::Relaxed) };
                 return Ok(Stepped::Provisional(StepAnswer::Locked {

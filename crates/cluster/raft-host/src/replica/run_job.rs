@@ -270,6 +270,7 @@ impl JobRunner<'_> {
         batch: &mut JobBatch<'_>,
     ) -> Result<(), Deferral> {
         let (mut count, mut commands) = (0, 0);
+        let mut sample = ctx.shard.load.wants_sample().then(Vec::new);
         for request in pipeline.requests_mut().take(REQUESTS_MAX) {
             if !batch.has_room(proposal)
                 || request.leaves_shard()
@@ -282,7 +283,16 @@ impl JobRunner<'_> {
                 let mode = if request.is_read() { Mode::Shared } else { Mode::Exclusive };
                 proposal.set_contender(Contender { mode, ..contender });
             }
+            if sample.is_some() {
+                proposal.begin_key_sample();
+            }
             let result = self.run_request(ctx, request, proposal, batch);
+            if let Some(sample) = &mut sample {
+                sample.push(
+                    [proposal.take_key_sample(), request.declared_names(&ctx.bucket.policy.together)]
+                        .concat(),
+                );
+            }
             match result.map_or(Err(Deferral::OwnTask), |result| self.outcome_of(result, proposal)) {
                 Ok(outcome) => request.set_outcome(outcome),
                 Err(deferral) if count == 0 => return Err(deferral),
@@ -304,8 +314,9 @@ impl JobRunner<'_> {
             }
         }
         pipeline.note_ran(count);
-        if let Some(first) = pipeline.requests_mut().next() {
-            note_load(ctx, first, commands);
+        ctx.shard.load.add(Counted::Within, commands);
+        if let Some(sample) = sample {
+            ctx.shard.load.add_sample(ctx.shard.id, batch.began, sample, commands);
         }
         batch.requests += count;
         Ok(())
@@ -398,15 +409,6 @@ pub(super) fn end_response(job: &mut Job, outcomes: EncodedOutcomes, all: &mut N
         receipts::add(all, (peer.origin, job.number), outcomes.receipt());
     }
     peer.response = Some(outcomes.finish());
-}
-
-/// Counts the commands of a job that has run, and samples the keys of its first item.
-#[inline]
-pub(super) fn note_load(ctx: &ReplicaContext<'_>, first: &mut Item, commands: usize) {
-    if ctx.view.layout.shard_bytes(ctx.bucket.id).is_some() {
-        ctx.shard.load.sample_keys(ctx.shard.id, first);
-    }
-    ctx.shard.load.add(Counted::Within, commands);
 }
 
 pub(super) fn site<'c>(ctx: &'c ReplicaContext<'_>) -> Site<'c> {

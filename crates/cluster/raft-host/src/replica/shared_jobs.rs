@@ -12,8 +12,9 @@ use super::ReplicaContext;
 use super::admin_tasks::is_restoring;
 use super::job_runner::JobRunner;
 use super::long_run::check_moment;
-use super::run_job::{JobBatch, end_response, note_load, site};
+use super::run_job::{JobBatch, end_response, site};
 use crate::job::{Answers, Job, Task};
+use crate::load::Counted;
 
 /// The most jobs of one transaction. A failure repeats them all.
 const JOBS_MAX: usize = 64;
@@ -25,7 +26,9 @@ const STEPS_PER_READING: u64 = 64;
 impl JobRunner<'_> {
     /// Whether the jobs of a proposal may share transactions. Each blocked client must get its turn between two of them.
     pub(super) fn may_share(&self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>) -> bool {
+        // A shared transaction could not tell which job uses a key.
         self.waiters.is_none()
+            && !ctx.shard.load.wants_sample()
             && SharedTransaction::is_possible(site(ctx), proposal)
             && !is_restoring(ctx)
             && ctx.bucket.capture.check_unsealed().is_ok()
@@ -82,8 +85,7 @@ impl JobRunner<'_> {
             let outcomes = is_forwarded.then(|| pipeline.begin_response());
             let item = only_item(pipeline);
             item.set_outcome(Ok(()));
-            let commands = item.commands();
-            note_load(ctx, item, commands);
+            ctx.shard.load.add(Counted::Within, item.commands());
             if let Some(mut outcomes) = outcomes {
                 outcomes.push(item);
                 if has_changed && !item.is_read() {

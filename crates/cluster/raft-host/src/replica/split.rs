@@ -18,6 +18,7 @@ use super::propose::Basis;
 use super::time::{HeardTime, entry_time_ms};
 use super::watched_keys::RecentDeletions;
 use super::{Replica, ReplicaContext, overlap};
+use crate::message::LogMark;
 use crate::store::{Applied, Batch, Census, Gap, Recovery, Split, State, Store};
 
 /// The log of a half begins so far after the split, so that none of its entries has the id of one that the parent adds later.
@@ -39,6 +40,23 @@ pub(crate) struct Inheritance {
 }
 
 impl Inheritance {
+    /// The entry with the split.
+    pub(crate) fn split_mark(&self) -> LogMark {
+        LogMark::of((self.split.base.id, self.split.base.totals))
+    }
+
+    /// For its readers, the parent's log ends with this empty entry, after which the logs of both halves begin.
+    pub(crate) fn last_entry(&self) -> Entry {
+        let Base { id, totals, .. } = self.split.base;
+        let body = Body::Changes { changes: Bytes::new(), notes: Notes::default() };
+        Entry { id: EntryId { index: id.index + INDEX_GAP, ..id }, totals, body }
+    }
+
+    pub(crate) fn last_mark(&self) -> LogMark {
+        let Entry { id, totals, .. } = self.last_entry();
+        LogMark::of((id, totals))
+    }
+
     /// The log of a half. Its only entry is committed, and carries the lag of the parent's clock.
     pub(crate) fn first_records(&self, store: Store) -> Batch {
         let (Base { id, totals, voters }, range) = (self.split.base.clone(), store.id.range());

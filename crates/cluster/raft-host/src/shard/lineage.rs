@@ -12,7 +12,7 @@
 //!
 //! Invariant: a half touches no record before its parent has applied the split or has retired, and the parent touches none after that.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use slipring_model::{Error, planted};
 use slipring_replica::View;
@@ -28,6 +28,7 @@ use crate::step::Action;
 pub(crate) struct Lineage {
     pub(crate) parent: watch::Receiver<Succession>,
     pub(crate) own: watch::Sender<Succession>,
+    parent_shard: Weak<Shard>,
     /// All shards of the bucket after the split of this one.
     successors: OnceLock<BucketShards>,
 }
@@ -53,8 +54,14 @@ impl Lineage {
         Self {
             parent: parent.map_or_else(none, |parent| parent.lineage.own.subscribe()),
             own: watch::Sender::default(),
+            parent_shard: parent.map_or_else(Weak::new, |parent| Weak::clone(&parent.handle)),
             successors: OnceLock::new(),
         }
+    }
+
+    /// The shard of which this one is a half, until this node has forgotten it.
+    pub(crate) fn parent_shard(&self) -> Option<Arc<Shard>> {
+        self.parent_shard.upgrade()
     }
 
     #[inline]

@@ -10,9 +10,10 @@ use slipring_requests::Region;
 use slipring_tasks::Boxed;
 
 use super::{Shards, no_bucket};
-use crate::backup::ShardBackup;
-use crate::message::AdminTask;
+use crate::backup::{ShardBackup, gone};
+use crate::message::{AdminTask, ShardId};
 use crate::shard::Shard;
+use crate::split_cost::{HeldSplit, SplitCost};
 use crate::watch::{BucketWatch, Watch, WatchCursor, Watched};
 use crate::{admin, forward, transactions};
 
@@ -121,9 +122,15 @@ impl Shards {
     /// # Errors
     /// `Invalid`: the bucket is not strong, or the keys are in several shards. `Forbidden`. `Unavailable`.
     pub fn watch(&self, bucket: BucketId, watched: Watched) -> Boxed<'_, Result<Watch, Error>> {
-        despite_splits(move || {
-            let watched = watched.clone();
-            async move { Watch::begin_among(&self.of(bucket)?, watched).await }
+        Boxed::new(async move {
+            loop {
+                let all = self.of(bucket)?;
+                match Watch::begin(&all, watched.clone()).await {
+                    // A watch of an earlier shard also ends with this error, and a repetition would not change that.
+                    Err(error) if error.is_shard_split() && self.of(bucket)?.len() > all.len() => {}
+                    result => return result,
+                }
+            }
         })
     }
 
@@ -143,6 +150,14 @@ impl Shards {
         })
     }
 
+    /// The commands for whose sake a split of a bucket would wait, if there are any.
+    pub fn held_split(&self, bucket: BucketId) -> Boxed<'_, Option<HeldSplit>> {
+        Boxed::new(async move {
+            let cost = SplitCost::of_bucket(&self.of(bucket).ok()?).await?;
+            cost.held_split(self.host.local.view().layout.together(bucket))
+        })
+    }
+
     /// A shard of a bucket, for a backup or a restore.
     ///
     /// # Errors
@@ -153,6 +168,20 @@ impl Shards {
             forward::find_leader(&shard);
         }
         Ok(ShardBackup(shard))
+    }
+
+    /// As [`Self::backup`], for a shard of the time when the bucket had `shards`.
+    ///
+    /// # Errors
+    /// `Conflict`: that shard has split, and its log is gone.
+    pub fn backup_among(&self, bucket: BucketId, shard: u8, shards: u8) -> Result<ShardBackup, Error> {
+        let id = ShardId { bucket, number: shard, of: shards };
+        let present = self.backup(bucket, shard)?;
+        if present.0.id == id {
+            return Ok(present);
+        }
+        let parent = self.ancestors.lock().iter().find(|parent| parent.id == id).cloned();
+        parent.map(ShardBackup).ok_or_else(gone)
     }
 }
 

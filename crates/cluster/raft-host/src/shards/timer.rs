@@ -53,6 +53,9 @@ impl Shards {
                 if all.len() > 1 || view.layout.split_stage(*bucket).is_some() {
                     transactions::tick(all);
                 }
+                if view.layout.shard_bytes(*bucket).is_some() {
+                    all.iter().for_each(|shard| shard.load.ask_for_sample());
+                }
             }
             self.uses.tick(&self.host, &view, all_ticks);
             if ticks == 0 {

@@ -1,6 +1,6 @@
-//! A watch of a prefix in all shards of a bucket: one watch for each shard, and a cursor with all their revisions.
+//! A watch of a prefix in all shards of a bucket: one feed for each shard, and a cursor with all their revisions.
 //!
-//! Both halves of a shard begin with its revision. So after a split, the cursor repeats each of its revisions, and the watch of each half
+//! Both halves of a shard begin with its revision. So after a split, the cursor repeats each of its revisions, and the feed of each half
 //! first takes its part of the parent's last changes.
 //!
 //! Invariant: the cursor covers exactly the changes that were returned.
@@ -13,12 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, SelectAll, StreamExt, unfold};
-use slipring_accounts::{Caller, current_caller};
 use slipring_model::{Error, ErrorKind};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Changed, Depth, RETRY_AFTER, WAIT, WATCH_BYTES, Watch, Watched};
-use crate::message::Filter;
+use super::feed::Feed;
+use super::{Changed, RETRY_AFTER, WAIT, Watched};
 use crate::shard::{Shard, latest};
 
 /// The other shards go on while one has no leader, so only its own watch can tell that this has lasted longer than an election.
@@ -34,10 +33,8 @@ pub struct WatchCursor(Vec<u64>);
 pub struct BucketWatch {
     pages: SelectAll<BoxStream<'static, ShardPage>>,
     cursor: WatchCursor,
-    /// The shards for which the cursor has revisions.
-    shards: Vec<Arc<Shard>>,
-    filter: Filter,
-    caller: Option<Caller>,
+    /// The model for the feeds of halves. Its shard is the first of the cursor, and so the first to learn of a split.
+    template: Feed,
 }
 
 struct ShardPage {
@@ -53,6 +50,12 @@ impl WatchCursor {
         if let Some(own) = self.0.get_mut(usize::from(shard)) {
             *own = revision;
         }
+    }
+
+    /// The highest of its revisions.
+    #[must_use]
+    pub fn highest(&self) -> u64 {
+        self.0.iter().copied().max().unwrap_or(0)
     }
 
     /// The same place after the shards have split into `count`. `None` if no splits lead to that number.
@@ -94,44 +97,31 @@ impl BucketWatch {
         let after = after.map(|cursor| for_present_shards(&cursor, shards)).transpose()?;
         let begin = |shard: &Arc<Shard>| {
             let after = after.as_ref().and_then(|cursor| cursor.0.get(usize::from(shard.id.number)).copied());
-            Watch::begin(Arc::clone(shard), Watched { after, ..watched.clone() })
+            Feed::begin(Arc::clone(shard), Watched { after, ..watched.clone() })
         };
-        let watches = try_join_all(shards.iter().map(begin).collect::<Vec<_>>()).await?;
-        let cursor = WatchCursor(watches.iter().map(Watch::revision).collect());
+        Self::of(try_join_all(shards.iter().map(begin).collect::<Vec<_>>()).await?)
+    }
+
+    /// Continues the feed of a bucket's only shard, which has ended at its split.
+    pub(super) fn after_split(feed: &Feed) -> Result<Self, Error> {
+        Self::in_halves(feed, &WatchCursor(vec![feed.revision()]))
+    }
+
+    fn of(feeds: Vec<Feed>) -> Result<Self, Error> {
+        let first = feeds.first().expect("a strong bucket has a shard");
         Ok(Self {
-            pages: pages_of(watches),
-            cursor,
-            shards: shards.to_vec(),
-            filter: watched.filter,
-            caller: current_caller(),
+            cursor: WatchCursor(feeds.iter().map(Feed::revision).collect()),
+            template: first.in_shard(first.shard(), 0)?,
+            pages: pages_of(feeds),
         })
     }
 
-    /// Gives each half a watch of its own, if the shards have split. Returns whether they have.
-    fn follow_splits(&mut self) -> Result<bool, Error> {
-        let successors = self.shards.iter().find_map(|shard| shard.lineage.successors());
-        let Some(halves) = successors.map(|successors| latest(successors).to_vec()) else { return Ok(false) };
-        let cursor = self.cursor.after_splits(halves.len()).expect("each split doubles the shards");
-        let parents = self
-            .shards
-            .iter()
-            .flat_map(|parent| std::iter::repeat_n(parent, halves.len() / self.shards.len()));
-        let mut watches = Vec::with_capacity(halves.len());
-        for ((half, parent), revision) in halves.iter().zip(parents).zip(&cursor.0) {
-            watches.push(Watch {
-                shard: Arc::clone(parent),
-                range: half.id.range(),
-                filter: self.filter.clone(),
-                revision: *revision,
-                depth: Depth::Values,
-                caller: self.caller.clone(),
-                _memory: half.host.requests().clients.memory.hold(WATCH_BYTES + self.filter.key.len())?,
-            });
-        }
-        self.pages = pages_of(watches);
-        self.cursor = cursor;
-        self.shards = halves;
-        Ok(true)
+    /// Gives each of the latest shards a feed of its own. The shard of `template` has split.
+    fn in_halves(template: &Feed, cursor: &WatchCursor) -> Result<Self, Error> {
+        let halves = latest(template.shard().lineage.successors().expect("the shard has split"));
+        let cursor = cursor.after_splits(halves.len()).expect("each split doubles the shards");
+        let feeds = halves.iter().zip(cursor.0).map(|(half, revision)| template.in_shard(half, revision));
+        Self::of(feeds.collect::<Result<_, _>>()?)
     }
 
     /// All changes up to this cursor were returned.
@@ -144,14 +134,15 @@ impl BucketWatch {
     /// second, or if the shards have split, which lengthens the cursor. A cancelled call loses no change.
     ///
     /// # Errors
-    /// Those of [`Watch::next`], for one shard; `Unavailable` comes after five seconds without a leader. A later call goes on in all shards.
+    /// Those of [`Watch::next`](super::Watch::next), for one shard; `Unavailable` comes after five seconds without a leader. A later call goes on in all shards.
     pub async fn next(&mut self) -> Result<(u8, Vec<Changed>), Error> {
         let deadline = Instant::now() + WAIT;
         while let Ok(Some(ShardPage { shard, changes, revision })) =
             timeout_at(deadline, self.pages.next()).await
         {
-            // The cursor does not cover this page yet, so the new watches read it again.
-            if self.follow_splits()? {
+            // The cursor does not cover this page yet, so the new feeds read it again.
+            if self.template.shard().lineage.successors().is_some() {
+                *self = Self::in_halves(&self.template, &self.cursor)?;
                 break;
             }
             let changes = changes?;
@@ -164,7 +155,7 @@ impl BucketWatch {
     }
 }
 
-/// A cursor from before a split stays valid, as far as the logs of the halves reach back.
+/// A cursor from before a split stays valid, while the parents or the halves have the changes after it.
 fn for_present_shards(cursor: &WatchCursor, shards: &[Arc<Shard>]) -> Result<WatchCursor, Error> {
     let fewest =
         shards.first().and_then(|shard| shard.host.local.view().layout.first_shards(shard.id.bucket));
@@ -176,18 +167,20 @@ fn for_present_shards(cursor: &WatchCursor, shards: &[Arc<Shard>]) -> Result<Wat
         .ok_or_else(|| Error::new(ErrorKind::Conflict, message))
 }
 
-/// The pages of the watches of all shards, in the order in which they arrive.
-fn pages_of(watches: Vec<Watch>) -> SelectAll<BoxStream<'static, ShardPage>> {
-    let next = |(shard, mut watch): (u8, Watch)| async move {
+/// The pages of the feeds of all shards, in the order in which they arrive.
+fn pages_of(feeds: Vec<Feed>) -> SelectAll<BoxStream<'static, ShardPage>> {
+    let next = |(shard, mut feed): (u8, Feed)| async move {
         let began = Instant::now();
-        let mut changes = watch.next().await;
-        while changes.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
+        let mut changes = feed.next().await;
+        while changes
+            .as_ref()
+            .is_err_and(|error| error.kind == ErrorKind::Unavailable && !error.is_shard_split())
             && began.elapsed() < LEADER_PATIENCE
         {
             sleep(RETRY_AFTER).await;
-            changes = watch.next().await;
+            changes = feed.next().await;
         }
-        Some((ShardPage { shard, changes, revision: watch.revision }, (shard, watch)))
+        Some((ShardPage { shard, changes, revision: feed.revision() }, (shard, feed)))
     };
-    (0..).zip(watches).map(|numbered| unfold(numbered, next).boxed()).collect()
+    (0..).zip(feeds).map(|numbered| unfold(numbered, next).boxed()).collect()
 }

@@ -12,7 +12,8 @@ use slipring_service::keyspace::Operand::{Number, Text};
 use slipring_service::keyspace::{Edit, PagedString};
 use slipring_service::{Cell, Kind, is_queue};
 
-use super::{Changed, Changes, STRING_BYTES};
+use super::Changed;
+use super::pages::{Changes, STRING_BYTES};
 use crate::backup::ShardBackup;
 use crate::holds::{LogHold, LogReader};
 use crate::message::Filter;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{Error, ErrorKind, Position};
 use slipring_raft::{Entry, Log};
 use slipring_replica::changes::{self, Changed};
 use slipring_service::Cell;
@@ -100,16 +100,32 @@ impl<'e> Rewind<'e> {
     async fn run(mut self, shard: &Shard, entries: &[Entry]) -> Result<Strings<'e>, Error> {
         let first = entries.first().map_or(0, |entry| entry.id.index);
         self.next = shard.with(|replica, _| Ok(start_of_images(replica.raft.log(), first)))?;
-        while !self.open.is_empty() {
-            self.pass_next_entries(shard)?;
-            if !self.open.is_empty() {
-                sleep(REST).await;
+        let mut searches = vec![(shard, self)];
+        let mut found = Strings::new();
+        while let Some((shard, mut search)) = searches.pop() {
+            while !search.open.is_empty() {
+                if let Some(next) = search.pass_next_entries(shard)? {
+                    // The stored strings belong to the halves now, whose logs have the later edits.
+                    for half in shard.halves() {
+                        let range = half.id.range();
+                        let open =
+                            search.open.extract_if(.., |owner, _| range.contains(&Position::of(owner)));
+                        searches.push((half, Self { open: open.collect(), found: Strings::new(), next }));
+                    }
+                    if !search.open.is_empty() {
+                        return Err(no_leader());
+                    }
+                } else if !search.open.is_empty() {
+                    sleep(REST).await;
+                }
             }
+            found.append(&mut search.found);
         }
-        Ok(self.found)
+        Ok(found)
     }
 
-    fn pass_next_entries(&mut self, shard: &Shard) -> Result<(), Error> {
+    /// Returns the first index of the halves, if it has passed all entries of a shard that has split.
+    fn pass_next_entries(&mut self, shard: &Shard) -> Result<Option<u64>, Error> {
         // The records belong to the last applied entry only while the replica stays locked.
         shard.with(|replica, ctx| {
             let first = self.next;
@@ -118,7 +134,13 @@ impl<'e> Rewind<'e> {
             }
             self.pass(shard, &entries_from(replica, ctx, first))?;
             let is_at_end = self.next == replica.raft.applied().0.index + 1;
-            if !replica.is_readable() || !is_at_end && self.next == first {
+            if !is_at_end && self.next == first {
+                return Err(no_leader());
+            }
+            if let Some(inheritance) = &replica.inheritance {
+                return Ok(is_at_end.then(|| inheritance.last_mark().index + 1));
+            }
+            if !replica.is_readable() {
                 return Err(no_leader());
             }
             while is_at_end && let Some(name) = self.open.keys().next().copied() {
@@ -130,7 +152,7 @@ impl<'e> Rewind<'e> {
                 };
                 self.complete(name, &stored);
             }
-            Ok(())
+            Ok(None)
         })
     }
 

@@ -149,11 +149,12 @@ impl Buckets<'_> {
         self.converter.replicate(&view, self.conversion.target, &copies, None).await
     }
 
-    /// Writes to the target in order. Returns the names of the keys that may have lost their earlier parts.
+    /// Writes to the target in order. Returns the target's names of the keys that may have lost their earlier parts.
     pub(super) async fn write(&self, copies: Vec<KeyCopy>) -> Result<Vec<Bytes>, Error> {
         let view = self.converter.local.view();
         let mut shares = BTreeMap::<Destination, Vec<KeyCopy>>::new();
-        for copy in copies {
+        for mut copy in copies {
+            copy.rename(view.layout.together(self.conversion.target));
             let position = Position::of(&copy.header.name);
             let (known, place) = view.place(self.conversion.target, position).ok_or_else(outdated)?;
             let destination = match known.shards {

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::buckets::{Buckets, Page, Scan, is_before};
 use super::message::{Changed, Selector, Task};
+use super::moved_keys::MovedKeys;
 use super::translate::{Begun, Ended, KeyTransfer, LargeKey, Record, Translation, header_of};
 
 /// The dirty records that are read together.
@@ -33,6 +34,7 @@ pub(super) struct Copier<'c> {
     pub(super) buckets: Buckets<'c>,
     pub(super) translation: Translation,
     dirty: DirtySet,
+    moved: MovedKeys,
     /// The rest of the slots that are being compared.
     comparing: Option<Selector>,
     next_batch: u64,
@@ -86,6 +88,7 @@ impl<'c> Copier<'c> {
         dirty.slots.extend(0..SLOT_COUNT);
         Self {
             buckets,
+            moved: MovedKeys::between(&translation.from.together, &translation.to.together),
             translation,
             dirty,
             comparing: None,
@@ -99,17 +102,17 @@ impl<'c> Copier<'c> {
     /// The slots that are left to compare.
     pub(super) fn dirty_slots(&self) -> usize {
         let begun = self.comparing.as_ref().map_or(0, |rest| rest.end().slot().0 - rest.start().slot().0 + 1);
-        (self.dirty.slots.len() + usize::from(begun)).min(SLOT_COUNT.into())
+        (self.dirty.slots.len() + self.moved.dirty.slots.len() + usize::from(begun)).min(SLOT_COUNT.into())
     }
 
     pub(super) fn dirty_names(&self) -> usize {
-        self.dirty.name_count()
+        self.dirty.name_count() + self.moved.dirty.name_count()
     }
 
     /// Takes over the dirty sets of all members.
     pub(super) async fn collect(&mut self) -> Result<(), Error> {
         for Changed { names, slots } in self.buckets.ask_all(Task::Collect(self.next_batch)).await? {
-            self.dirty.slots.extend(slots);
+            if self.moved.may_exist() { &mut self.moved.dirty } else { &mut self.dirty }.slots.extend(slots);
             self.mark_dirty(names);
         }
         self.next_batch += 1;
@@ -120,6 +123,7 @@ impl<'c> Copier<'c> {
     /// Copies the records that are dirty now.
     pub(super) async fn copy_dirty(&mut self) -> Result<(), Error> {
         let mut names = self.dirty.take_names();
+        names.extend(self.moved.dirty.take_names());
         while !names.is_empty() {
             let rest = names.len().saturating_sub(BATCH_NAMES);
             if let Err(error) = self.copy_names(names.split_at(rest).1).await {
@@ -186,8 +190,15 @@ impl<'c> Copier<'c> {
             self.remove_orphans(&target.records).await?;
         }
         let mut present = BTreeMap::new();
+        let mut from_other_slots = Vec::new();
         for record in target.records.iter().filter(|record| is_header(record)) {
-            present.insert(record.name.clone(), SavedRecord::of(&record.name, &record.merged(None)?));
+            match self.moved.in_source(&record.name) {
+                Some(name) => from_other_slots.push(name),
+                None => {
+                    _ = present
+                        .insert(record.name.clone(), SavedRecord::of(&record.name, &record.merged(None)?))
+                }
+            }
         }
         let now_ms = self.now_ms()?;
         let mut keys = Vec::new();
@@ -206,6 +217,8 @@ impl<'c> Copier<'c> {
             keys.push((name.clone(), Begun::Whole(SavedRecord::removed(name))));
         }
         self.copy_keys(keys).await?;
+        // The source may have deleted them.
+        self.copy_names(&from_other_slots).await?;
         self.compared_keys += count;
         Ok(())
     }
@@ -215,6 +228,9 @@ impl<'c> Copier<'c> {
         let bits = self.buckets.converter.local.view().bits;
         let partition_end = |position: Position| position.partition(bits).end(bits);
         if self.comparing.is_none() {
+            if self.dirty.slots.is_empty() {
+                self.dirty.slots = self.moved.take_dirty_slots();
+            }
             let start = Slot(*self.dirty.slots.first()?).start();
             let later = self.dirty.slots.split_off(&(partition_end(start).slot().0 + 1));
             let slots = std::mem::replace(&mut self.dirty.slots, later);
@@ -248,7 +264,7 @@ impl<'c> Copier<'c> {
         for (name, cells) in orphans.into_iter().filter(|(_, cells)| !cells.is_empty()) {
             let cells = cells.iter().map(|cell| SavedRecord::removed(cell.name.clone())).collect();
             removals.push(KeyCopy::part(SavedRecord::removed(name.clone()), cells, false, false));
-            self.copy_whole_again(name);
+            self.copy_whole_again(self.moved.in_source(&name).unwrap_or(name));
         }
         self.buckets.write(removals).await.map(drop)
     }
@@ -290,6 +306,7 @@ impl<'c> Copier<'c> {
         let mut copies = Vec::new();
         let mut transfers = BTreeMap::<Bytes, Box<KeyTransfer>>::new();
         for (name, key) in keys {
+            self.moved.note_copy(&name);
             match key {
                 // A quorum bucket has no record of its own.
                 Begun::Whole(_) if record_name::is_cell(&name) && !self.translation.to.is_strong() => {}
@@ -327,7 +344,9 @@ impl<'c> Copier<'c> {
                     transfers.insert(name, transfer);
                 }
             }
-            broken.extend(self.buckets.write(std::mem::take(&mut copies)).await?);
+            for name in self.buckets.write(std::mem::take(&mut copies)).await? {
+                broken.insert(self.moved.in_source(&name).unwrap_or(name));
+            }
             for (name, end) in ended {
                 if broken.remove(&name) {
                     self.copy_whole_again(name);
@@ -356,7 +375,8 @@ impl<'c> Copier<'c> {
 
     fn mark_dirty(&mut self, names: impl IntoIterator<Item = Bytes>) {
         for name in names {
-            self.dirty.add(Position::of(&name), name);
+            let dirty = if self.moved.contains(&name) { &mut self.moved.dirty } else { &mut self.dirty };
+            dirty.add(Position::of(&name), name);
         }
     }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, Position};
+use slipring_model::{BucketId, Error};
 use slipring_service::Footprint;
 
 use super::{CommandRequest, Commands, access_of};
-use crate::admission::{Lookup, check_key, check_options, name_of};
+use crate::admission::{Lookup, check_key, check_options};
 use crate::call::{Call, CallOptions};
 use crate::commit::{Admitted, Committers};
 use crate::entrance::{Address, ReplyTo, ToFuture, after_fence};
@@ -70,8 +70,8 @@ pub(crate) fn admit_at<'a, C: Commands>(
     commands: &C,
 ) -> Result<(Bytes, Target<'a>), Error> {
     check_resolved(&arrival.view, bucket)?;
-    let name = if position.is_some() { key.clone() } else { name_of(key.clone()) };
-    let target = Target::of(&arrival.view, bucket, position.unwrap_or_else(|| Position::of(&name)))?;
+    let (name, target) = Target::of_key(&arrival.view, bucket, key, position)?;
+    let name = name.unwrap_or_else(|| key.clone());
     admit(requests, target, key, commands, options)?;
     Ok((name, target))
 }

@@ -99,7 +99,7 @@ impl RaftCommitter {
         }
         let shard = target.position.shard(shards);
         if shards > 1 {
-            request.note_places(shard, shards);
+            request.note_places(&bucket.policy.together, shard, shards);
         }
         let address = ShardAddress { bucket: bucket.id, shard, of: shards };
         let limit = requests.local.timeouts.request;
@@ -112,6 +112,7 @@ impl RaftCommitter {
         let mut pipeline =
             self.spare.pop().unwrap_or_else(|| Pipeline::with_capacity(self.usual_length.max(1)));
         pipeline.begin(address, timeout, target.view.epoch());
+        pipeline.follow_rules(&bucket.policy.together);
         pipeline.push(request, deadline);
         self.pipelines.push(pipeline);
     }

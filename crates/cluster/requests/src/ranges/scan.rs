@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use slipring_model::{BucketId, Cursor, Error, ErrorKind, NodeId, Position, limits, record_name};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, NodeId, Position, limits};
 use slipring_replica::{BucketView, View};
 use slipring_tasks::Boxed;
 use slipring_wire::{Keys, Scan};
@@ -231,7 +231,8 @@ impl Walk<'_> {
 
     /// Reads the rest of the cell in which the page ends, if a part of it was read. A cursor can only name whole cells.
     async fn finish_cell(&mut self, begun: Cursor) -> Result<(), Error> {
-        let last = self.keys.last().map_or(begun, |key| Cursor::of(Position::of(&record_name::of_key(key))));
+        let together = &self.bucket.bucket.policy.together;
+        let last = self.keys.last().map_or(begun, |key| Cursor::of(together.position(key)));
         while let Some(at) = self.at.filter(|at| is_within(*at, begun) || is_within(*at, last)) {
             let rest = at..=Cursor::of(at).last_position();
             let piece = self

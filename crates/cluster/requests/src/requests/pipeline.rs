@@ -12,7 +12,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use slipring_model::{BucketId, Error, ErrorKind, Moment, limits, planted};
+use slipring_model::{BucketId, Error, ErrorKind, Moment, Together, limits, planted};
 
 use crate::requests::Requests;
 use crate::requests::item::Item;
@@ -62,6 +62,8 @@ pub struct Pipeline {
     requests: VecDeque<Item>,
     /// The shard of its last job, or of its first one.
     address: ShardAddress,
+    /// The rules of its bucket. Only the node of its client knows them.
+    together: Together,
     /// Present while it is away from a connection whose commands it has.
     loan: Option<Loan<Box<Self>>>,
     /// The batches with an outcome, in order.
@@ -111,6 +113,7 @@ impl Pipeline {
         Box::new(Self {
             requests: VecDeque::with_capacity(capacity),
             address: ShardAddress { bucket: BucketId(0), shard: 0, of: 1 },
+            together: Together::default(),
             loan: None,
             answered: VecDeque::new(),
             is_last_of_several: false,
@@ -123,6 +126,17 @@ impl Pipeline {
             timeout: Duration::ZERO,
             epoch: 0,
         })
+    }
+
+    /// The rules by which its bucket keeps keys in one shard.
+    #[must_use]
+    pub fn together(&self) -> &Together {
+        &self.together
+    }
+
+    #[inline]
+    pub(crate) fn follow_rules(&mut self, together: &Together) {
+        self.together.clone_from(together);
     }
 
     /// Prepares an empty pipeline for requests that each may take `timeout`.
@@ -194,7 +208,7 @@ impl Pipeline {
     /// Puts the rest of some commands back to their place. They get a whole timeout, however long their client has waited.
     pub(crate) fn push_front(&mut self, mut request: Item) {
         if self.address.of > 1 {
-            request.note_places(self.address.shard, self.address.of);
+            request.note_places(&self.together, self.address.shard, self.address.of);
         }
         self.requests.push_front(request);
         self.renews_deadline = true;
@@ -286,7 +300,7 @@ impl Pipeline {
     fn divide(&mut self, bucket: BucketId, shards: u8) -> ShardAddress {
         let shard = self.requests.front().map_or(0, |request| request.position().shard(shards));
         for request in &mut self.requests {
-            if !request.place_again(shard, shards) {
+            if !request.place_again(&self.together, shard, shards) {
                 break;
             }
         }

@@ -118,8 +118,8 @@ impl Transactor for ShardTransactor<'_, '_> {
         consumes: bool,
         work: StringWork<'_>,
     ) -> Result<bool, Setback> {
-        // Only a keyspace collects events.
-        if self.wants_events {
+        // Only a keyspace collects events, and knows the name of a key that a rule has moved.
+        if self.wants_events || self.site.bucket.policy.together.matches(name) {
             return Ok(false);
         }
         self.proposal.set_purpose(Purpose::consume_if(consumes));

@@ -136,7 +136,7 @@ impl Returned {
         let Self(mut pipeline) = self;
         let requests = &turn.batch.requests;
         if let Some(Remainder { tag, key, commands, options, has_more }) = remainder {
-            let name = name_of(key);
+            let name = name_of(pipeline.together(), key);
             let position = Position::of(&name);
             let mut batch =
                 turn.spare.fill(name, position, commands, Lent { tag, has_more, may_go_on: false });

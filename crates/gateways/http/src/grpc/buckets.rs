@@ -140,6 +140,7 @@ pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1:
         lease_reads: (policy.reads == ReadMode::Lease).then_some(true),
         eviction: (limit.eviction != Eviction::Never).then(|| limit.eviction.name().to_owned()),
         shares_limit: (limit.scope == LimitScope::Shared).then_some(true),
+        together: (!policy.together.is_empty()).then(|| policy.together.to_string()),
     };
     v1::Bucket { number, name, policy: Some(policy) }
 }
@@ -202,7 +203,10 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
             .ok_or_else(|| invalid("eviction must be noeviction, or a policy such as allkeys-lru"))?,
     };
     let shares_limit = request.shares_limit.unwrap_or(preset.limit_scope == LimitScope::Shared);
+    let together = request.together.as_deref().map_or(Ok(preset.together), str::parse);
+    let together = together.map_err(|error| invalid(error.to_string()))?;
     let policy = BucketPolicy {
+        together,
         service: request.service.unwrap_or(preset.service),
         replicas,
         read_acks,

@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
-use slipring_model::{
-    BucketId, Cursor, Error, ErrorKind, Parts, Pattern, Position, limits, planted, record_name,
-};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, Parts, Pattern, Position, limits, planted};
 use slipring_node::{Internals, Region};
 
 use super::row::{Row, row};
@@ -234,7 +232,7 @@ async fn page_of_slots(session: &Session, cursor: Cursor, filter: &Filter) -> Re
         let block = block_of(reached);
         if block > scan.from {
             // The next page begins with this block.
-            keys.retain(|key| Position::of(&record_name::of_key(key)) < block.position());
+            keys.retain(|key| session.rules.together.position(key) < block.position());
             break;
         }
     }

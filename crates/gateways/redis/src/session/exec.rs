@@ -85,7 +85,6 @@ impl Session {
         let named = steps.clone().flat_map(|step| keys(step.spec, &step.words));
         let group = self
             .rules
-            .grouping
             .group_of(named.chain(self.transaction.watched.keys.keys().map(|(_, key)| key)))
             .ok()?;
         let before = if self.has_pending_replies() { self.pipeline.in_flight.spread } else { Spread::None };
@@ -218,7 +217,6 @@ impl Session {
             && self.transaction.bytes() <= limits::TRANSACTION_BYTES_MAX
             && self
                 .rules
-                .grouping
                 .group_of(commands.iter().flat_map(|command| keys(command.spec, &command.words)))
                 .is_ok()
     }

@@ -96,7 +96,7 @@ impl Session {
                     && self.transaction.collected.is_none()
                     && key.len() <= limits::KEY_BYTES_MAX =>
             {
-                let group = self.rules.grouping.group_at(position.slot());
+                let group = self.rules.group_of_key(key, Some(position));
                 let mut call = CallKind { reach: self.reach_of(false), ..call };
                 let id = self.join_batch(command.spec, group, &[key], &mut call);
                 self.defer_to_batch(id, call, &mut command.words);
@@ -114,10 +114,8 @@ impl Session {
             Some(key) if spec.facts.has_one_key => SmallVec::inline([key]),
             _ => keys(spec, words).collect(),
         };
-        let place = match call.position.filter(|_| spec.facts.has_one_key) {
-            Some(position) => {
-                Place { group: self.rules.grouping.group_at(position.slot()), spans_shards: false }
-            }
+        let place = match named.first().filter(|_| spec.facts.has_one_key && call.position.is_some()) {
+            Some(key) => Place { group: self.rules.group_of_key(key, call.position), spans_shards: false },
             None => match self.rules.place_of(named.iter().copied()) {
                 Ok(place) => place,
                 Err(refusal) => return self.writer.error(refusal),

@@ -293,7 +293,7 @@ impl Session {
         if busy.peek().is_none() {
             return self.unless_overloaded(handler);
         }
-        let slot = self.rules.grouping.group_of(keys(spec, &command.words)).ok()?;
+        let slot = self.rules.group_of(keys(spec, &command.words)).ok()?;
         let batch = self.pipeline.batches.open_for(slot).filter(|batch| batch.has_room())?;
         if !busy.all(|key| in_flight.batch_of(key) == Some(batch.id)) {
             return None;

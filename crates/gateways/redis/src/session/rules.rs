@@ -3,7 +3,7 @@
 //! Invariant: a session derives the rules when it takes a bucket from a layout, so all its pending commands have the same ones.
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Slot, limits};
+use slipring_model::{BucketId, Position, Slot, Together, limits};
 use slipring_node::{Internals, Node};
 
 use super::View;
@@ -21,6 +21,7 @@ const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shar
 
 pub(crate) struct BucketRules {
     pub(super) grouping: Grouping,
+    pub(crate) together: Together,
     /// Whether `EXEC` and commands on several keys are all or nothing, and `WATCH` can guard them.
     pub(super) is_atomic: bool,
     /// The reason why the bucket has no collections and no scripts.
@@ -65,8 +66,11 @@ pub(super) struct Place {
 
 impl BucketRules {
     pub(super) fn of(node: &Node, bucket: BucketId, view: View) -> Self {
-        let may_split = node.layout().shard_bytes(bucket).is_some();
-        let hides_shards = node.layout().orders_across_shards(bucket) && view != View::Cluster;
+        let layout = node.layout();
+        // With the default size, the preparation of a split takes long enough for pending batches to end.
+        let may_split = layout.shard_bytes(bucket).is_some()
+            && (!layout.splits_with_care(bucket) || layout.split_stage(bucket).is_some());
+        let hides_shards = layout.orders_across_shards(bucket) && view != View::Cluster;
         let grouping = match Grouping::of(node, bucket) {
             // A batch of this port cannot follow its keys into two shards, so it has only keys that no split separates.
             Grouping::Shards(_) if may_split && !hides_shards => Grouping::Shards(limits::BUCKET_SHARDS_MAX),
@@ -80,6 +84,7 @@ impl BucketRules {
         let keeps_siblings = Internals::of(node).keeps_string_siblings(bucket);
         Self {
             grouping,
+            together: layout.together(bucket).clone(),
             is_atomic,
             without_executor,
             keeps_siblings,
@@ -88,8 +93,8 @@ impl BucketRules {
             has_wide_masters: view == View::Cluster
                 && has_pages
                 && node.shard_count(bucket).is_some_and(|shards| shards > 1),
-            counts_across_shards: has_pages && spans_shards && node.layout().has_used(SPARING_LEVEL),
-            joins_steps: is_atomic && node.layout().has_used(JOINING_LEVEL),
+            counts_across_shards: has_pages && spans_shards && layout.has_used(SPARING_LEVEL),
+            joins_steps: is_atomic && layout.has_used(JOINING_LEVEL),
             hides_shards,
             reaches_all_keys,
         }
@@ -119,24 +124,40 @@ impl BucketRules {
         }
         let mut keys = keys.into_iter().peekable();
         let first = keys.peek().copied();
-        match self.grouping.group_of(keys) {
+        match self.group_of(keys) {
             Ok(group) => Ok(Place { group, spans_shards: false }),
-            Err(_) if self.spans_shards => {
-                Ok(Place { group: self.grouping.group_of(first)?, spans_shards: true })
-            }
+            Err(_) if self.spans_shards => Ok(Place { group: self.group_of(first)?, spans_shards: true }),
             Err(refusal) => Err(refusal),
         }
+    }
+
+    /// The group of a key. `position` is the one that it would have without the rules of the bucket, if that is known.
+    #[inline(always)]
+    pub(super) fn group_of_key(&self, key: &[u8], position: Option<Position>) -> KeyGroup {
+        let known = position.filter(|_| self.together.is_empty());
+        self.grouping.group_at(known.map_or_else(|| self.together.slot(key), Position::slot))
+    }
+
+    /// The group of all these keys, or the error reply if they have several.
+    pub(super) fn group_of<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Bytes>,
+    ) -> Result<KeyGroup, &'static str> {
+        let refusal = match self.grouping {
+            Grouping::Shards(1) => return Ok(KeyGroup(0)),
+            Grouping::Shards(_) => CROSS_SHARD,
+            Grouping::Slots => CROSS_SLOT,
+        };
+        let mut keys = keys.into_iter();
+        let first = self.group_of_key(keys.next().map_or(&[], |key| key), None);
+        if keys.all(|key| self.group_of_key(key, None) == first) { Ok(first) } else { Err(refusal) }
     }
 
     /// The group of all keys of a command.
     #[inline]
     pub(super) fn shard_of(&self, spec: &Spec, words: &[Bytes]) -> Result<KeyGroup, &'static str> {
         // Finding the keys would cost more than the rest of the route.
-        if self.grouping == Grouping::Shards(1) {
-            Ok(KeyGroup(0))
-        } else {
-            self.grouping.group_of(keys(spec, words))
-        }
+        if self.grouping == Grouping::Shards(1) { Ok(KeyGroup(0)) } else { self.group_of(keys(spec, words)) }
     }
 
     /// Whether a command takes effect in its order among those that are submitted with it.
@@ -159,26 +180,10 @@ impl Grouping {
     }
 
     #[inline(always)]
-    pub(super) fn group_at(self, slot: Slot) -> KeyGroup {
+    fn group_at(self, slot: Slot) -> KeyGroup {
         match self {
             Self::Slots => KeyGroup(slot.0),
             Self::Shards(count) => KeyGroup(slot.start().shard(count).into()),
         }
-    }
-
-    /// The group of all these keys, or the error reply if they have several.
-    pub(super) fn group_of<'k>(
-        self,
-        keys: impl IntoIterator<Item = &'k Bytes>,
-    ) -> Result<KeyGroup, &'static str> {
-        let refusal = match self {
-            Self::Shards(1) => return Ok(KeyGroup(0)),
-            Self::Shards(_) => CROSS_SHARD,
-            Self::Slots => CROSS_SLOT,
-        };
-        let of_key = |key: &[u8]| self.group_at(Slot::of(key));
-        let mut keys = keys.into_iter();
-        let first = of_key(keys.next().map_or(&[], |key| key));
-        if keys.all(|key| of_key(key) == first) { Ok(first) } else { Err(refusal) }
     }
 }

@@ -7,7 +7,6 @@
 //!
 //! Invariant: while a wide command is pending, all pending requests are in the pipeline of one shard.
 
-use slipring_model::{Position, Slot};
 use slipring_node::CallOptions;
 
 use super::rules::{KeyGroup, Place};
@@ -62,10 +61,7 @@ impl Session {
             return true;
         }
         let place = match words.get(1).filter(|_| spec.facts.has_one_key) {
-            Some(key) => {
-                let slot = position.map_or_else(|| Slot::of(key), Position::slot);
-                Place { group: self.rules.grouping.group_at(slot), spans_shards: false }
-            }
+            Some(key) => Place { group: self.rules.group_of_key(key, *position), spans_shards: false },
             None => match self.rules.place_of(keys(spec, words)) {
                 Ok(place) => place,
                 Err(_) => return true,

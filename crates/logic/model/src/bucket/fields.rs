@@ -10,7 +10,7 @@ use super::{
     BucketPolicy, BucketScope, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull, QuorumMode,
     ReadMode,
 };
-use crate::copies;
+use crate::{Together, copies};
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -50,6 +50,8 @@ pub(super) struct Fields {
     eviction: Eviction,
     #[serde(default, skip_serializing_if = "is_default")]
     limit_scope: LimitScope,
+    #[serde(default, skip_serializing_if = "is_default")]
+    together: Together,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -76,6 +78,7 @@ impl From<BucketPolicy> for Fields {
             reads: policy.reads,
             eviction: policy.eviction,
             limit_scope: policy.limit_scope,
+            together: policy.together,
         }
     }
 }
@@ -108,6 +111,7 @@ impl TryFrom<Fields> for BucketPolicy {
             reads: fields.reads,
             eviction: fields.eviction,
             limit_scope: fields.limit_scope,
+            together: fields.together,
         };
         // A log entry with any other invalid setting must decode, so that each node refuses it alike.
         policy.validate_kind()?;

@@ -13,7 +13,7 @@ use super::{
     ReplicaCount, Replication, SizeLimit,
 };
 use crate::copies::{self, ON_ALL_NODES};
-use crate::{Error, Quorum, Versions};
+use crate::{Error, Quorum, Together, Versions};
 
 /// The first protocol version with strong buckets, global buckets and `on_conflict = merge`.
 const KINDS_LEVEL: u8 = 12;
@@ -21,6 +21,8 @@ const KINDS_LEVEL: u8 = 12;
 const SLOPPY_LEVEL: u8 = 13;
 /// The first protocol version with leases, and with size limits of strong buckets.
 const LEASES_LEVEL: u8 = 14;
+/// The first protocol version with `together`.
+const TOGETHER_LEVEL: u8 = 15;
 
 /// The settings of a bucket. Begin with a preset, and set its fields or call its `with_` methods, in any order.
 ///
@@ -68,6 +70,8 @@ pub struct BucketPolicy {
     pub eviction: Eviction,
     /// The data that counts against the `max_bytes` of a strong bucket.
     pub limit_scope: LimitScope,
+    /// The keys that a strong bucket keeps in one shard.
+    pub together: Together,
 }
 
 impl BucketPolicy {
@@ -91,6 +95,7 @@ impl BucketPolicy {
             max_bytes: None,
             eviction: Eviction::Never,
             limit_scope: LimitScope::Bucket,
+            together: Together::default(),
         }
     }
 
@@ -244,6 +249,12 @@ impl BucketPolicy {
         Self { limit_scope, ..self }
     }
 
+    /// Sets the keys that a strong bucket keeps in one shard.
+    #[must_use]
+    pub fn with_together(self, together: Together) -> Self {
+        Self { together, ..self }
+    }
+
     /// Sets all settings that limit the size of a strong bucket.
     #[must_use]
     #[doc(hidden)]
@@ -305,7 +316,9 @@ impl BucketPolicy {
     /// The first protocol version with these settings.
     #[must_use]
     pub fn level(&self) -> u8 {
-        if !self.size_limit().is_default() || self.reads == ReadMode::Lease {
+        if !self.together.is_empty() {
+            TOGETHER_LEVEL
+        } else if !self.size_limit().is_default() || self.reads == ReadMode::Lease {
             LEASES_LEVEL
         } else if self.is_sloppy() {
             SLOPPY_LEVEL

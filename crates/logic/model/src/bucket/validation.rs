@@ -73,6 +73,8 @@ impl BucketPolicy {
             Err(
                 "only a strong bucket has the fields eviction and limit_scope: remove them, or use the preset strong",
             )
+        } else if !self.together.is_empty() && (!self.is_strong() || self.service != "kv") {
+            Err("together needs a strong bucket of the service kv: remove it, or use the preset strong")
         } else {
             Ok(())
         }

@@ -9,7 +9,7 @@
 //! Invariant: until the split has finished, both halves of a shard have the same target.
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, BucketPolicy, limits};
+use slipring_model::{BucketId, BucketPolicy, Together, limits};
 
 use super::{Applied, Layout, NodeState, Refused, StandIns, TableId};
 use crate::placement::ShardWeight;
@@ -138,6 +138,18 @@ impl Layout {
         bytes != limits::SHARD_BYTES_DEFAULT || nodes > usize::from(entry.policy.replicas.max(shards))
     }
 
+    /// Whether a bucket splits only where that costs its clients nothing. An explicit `shard_bytes` asks for splits by size and by load.
+    #[must_use]
+    pub fn splits_with_care(&self, bucket: BucketId) -> bool {
+        self.shard_bytes(bucket) == Some(limits::SHARD_BYTES_DEFAULT)
+    }
+
+    /// The rules by which a bucket keeps keys in one shard.
+    #[must_use]
+    pub fn together(&self, bucket: BucketId) -> &Together {
+        self.buckets.get(&bucket).map_or(Together::NONE, |entry| &entry.policy.together)
+    }
+
     /// The stage of a bucket's split, while there is one.
     #[must_use]
     #[inline]
@@ -206,7 +218,7 @@ impl Layout {
             }
             (ShardChange::Set { shard_bytes, expected_epoch }, stage) => {
                 self.check_epoch(expected_epoch)?;
-                check_setting(policy, shard_bytes)?;
+                check_setting(policy.service == "kv" || self.has_used(GROWTH_LEVEL), shard_bytes)?;
                 auto.shard_bytes = shard_bytes;
                 auto.is_fixed = is_fixed;
                 auto.stage = stage.filter(|stage| shard_bytes.is_some() || *stage == SplitStage::Doubled);
@@ -293,11 +305,11 @@ impl Layout {
     }
 }
 
-fn check_setting(policy: &BucketPolicy, shard_bytes: Option<u64>) -> Result<(), Refused> {
+fn check_setting(may_split: bool, shard_bytes: Option<u64>) -> Result<(), Refused> {
     match shard_bytes {
-        Some(_) if policy.service != "kv" => {
-            Err(Refused::Impossible("only the shards of a bucket of the service kv can split".to_owned()))
-        }
+        Some(_) if !may_split => Err(Refused::Impossible(
+            "until the upgrade has finished, only a bucket of the service kv can split; see `slipring upgrade status`".to_owned(),
+        )),
         Some(bytes) if bytes < limits::SHARD_BYTES_MIN => {
             Err(Refused::Impossible(format!("shard_bytes must be at least {}", limits::SHARD_BYTES_MIN)))
         }

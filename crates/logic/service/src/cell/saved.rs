@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Actor, Dot, VersionVector};
+use slipring_model::{Actor, Dot, Together, VersionVector, record_name};
 
 use super::notes::Role;
 use super::{Cell, Content, Kind, Sibling};
@@ -45,6 +45,21 @@ pub struct SavedWrite {
 }
 
 impl SavedRecord {
+    /// Gives it its name under other rules. The anchor of an object names the header of its key instead.
+    pub fn rename(&mut self, together: &Together) {
+        let is_anchor = record_name::is_of_object(&self.name) && !record_name::is_cell(&self.name);
+        let name = if is_anchor {
+            self.writes.last_mut().and_then(|write| write.value.as_mut())
+        } else {
+            Some(&mut self.name)
+        };
+        if let Some(name) = name
+            && let Some(renamed) = together.rename(name)
+        {
+            *name = renamed.into();
+        }
+    }
+
     /// A record that is removed.
     #[must_use]
     pub fn removed(name: Bytes) -> Self {

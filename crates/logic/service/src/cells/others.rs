@@ -19,7 +19,9 @@ impl<'c> Cells<'c> {
     /// The footprint of the request does not have the key. The request fails then.
     pub fn other(&mut self, key: &[u8]) -> &mut Self {
         let (rules, name) = (self.rules, record_name::of_key(key));
-        let other = self.beside.as_mut().and_then(|beside| beside.others.get_mut(&*name));
+        let other = self.beside.as_mut().and_then(|beside| {
+            beside.others.get_mut(beside.moved_names.get(&*name).map_or(&*name, |moved| moved))
+        });
         let other = other.expect("a request uses only keys in its footprint");
         other.rules = rules;
         other
@@ -34,7 +36,13 @@ impl<'c> Cells<'c> {
     pub fn with_others(mut self, headers: &'c Subcells<'c>) -> Self {
         let now_ms = self.now_ms;
         let others = headers.iter().map(|(name, header)| (name.clone(), Self::new(header, now_ms)));
-        self.beside.get_or_insert_default().others = others.collect();
+        let beside = self.beside.get_or_insert_default();
+        beside.others = others.collect();
+        for name in beside.others.keys() {
+            if let (Some(_), plain) = record_name::split_slot(name) {
+                beside.moved_names.insert(name.slice_ref(plain), name.clone());
+            }
+        }
         self
     }
 

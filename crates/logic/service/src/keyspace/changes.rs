@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::table::RowId;
 use super::{
     Entry, Header, HeaderRecord, Home, Intent, Keyspace, MemberChanges, State, UNCHECKED_STEPS, Wait, Waiter,
-    name_of, own_record_name,
+    own_record_name,
 };
 use crate::{Cell, Change, KeyEvent, Kind};
 
@@ -100,7 +100,7 @@ impl Keyspace<'_> {
                 } else {
                     entry.string = None;
                 }
-                outcome.changes.push(entry.take_change(key));
+                outcome.changes.push(entry.take_change(self.name_of(key)));
                 entry.header = header;
                 entry.home = home;
             }
@@ -131,12 +131,12 @@ impl Keyspace<'_> {
             if entry.is_paged_string() {
                 entry.seal_string();
             }
-            let mut change = entry.take_change(key);
+            let mut change = entry.take_change(self.name_of(key));
             if !self.merges {
                 self.add_changed_pages(&mut entry.pages, &mut change);
             }
             outcome.changes.push(change);
-            if self.wants_events && self.source.has_just_expired(&name_of(key)) {
+            if self.wants_events && self.source.has_just_expired(&self.name_of(key)) {
                 expired.push(KeyEvent { key: key.clone(), class: EventClass::Expired, name: "expired" });
             }
         }
@@ -154,7 +154,7 @@ impl Keyspace<'_> {
 impl Entry {
     /// Leaves the entry unchanged, and without its header.
     #[inline]
-    fn take_change(&mut self, key: &Bytes) -> KeyChange {
+    fn take_change(&mut self, name: Bytes) -> KeyChange {
         self.is_changed = false;
         let home = self.home.take();
         if let Some((home, header)) = home.as_ref().zip(self.header.as_mut()) {
@@ -165,7 +165,7 @@ impl Entry {
             header.value = home.join(&header.value);
         }
         KeyChange {
-            name: name_of(key),
+            name,
             header: self.header.take(),
             home,
             claims_object: take(&mut self.claims_object),

@@ -4,6 +4,7 @@
 //! target would leave a key with only its later cells.
 
 use serde::{Deserialize, Serialize};
+use slipring_model::Together;
 
 use crate::cell::CONTINUED;
 use crate::{Kind, SavedRecord};
@@ -42,6 +43,11 @@ impl KeyCopy {
             header.has_cells = true;
         }
         Self { header, cells, continues, has_members }
+    }
+
+    /// Gives its records their names under other rules.
+    pub fn rename(&mut self, together: &Together) {
+        self.cells.iter_mut().chain([&mut self.header]).for_each(|record| record.rename(together));
     }
 
     /// The kind of the key.

@@ -7,10 +7,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use slipring_model::{Error, Position, planted, record_name};
+use slipring_model::{Error, Position, Together, planted};
 
 use super::table::{KeyPages, Page, PagePlace};
-use super::{Entry, Home, KeyChange, Keyspace, PagedString, State, Table, damaged, name_of};
+use super::{Entry, Home, KeyChange, Keyspace, PagedString, State, Table, damaged};
 
 impl Keyspace<'_> {
     /// A page that the header of the key refers to.
@@ -83,7 +83,7 @@ impl Keyspace<'_> {
     fn load_page(&self, key: &Bytes, number: u64) -> Result<Page, Error> {
         let home = self.state.borrow_mut().keys.get_mut(key).and_then(|entry| entry.home.clone());
         let owner =
-            home.filter(|home| home.contains(number)).map_or_else(|| name_of(key), |home| home.object);
+            home.filter(|home| home.contains(number)).map_or_else(|| self.name_of(key), |home| home.object);
         self.source.load_page(&owner, number)
     }
 
@@ -94,7 +94,7 @@ impl Keyspace<'_> {
         }
         let state = &mut *self.state.borrow_mut();
         let entry = state.keys.get_mut(key).expect("a command reads a header before it changes a page");
-        entry.with_page(key, number, |pages, place| self.table().replace(pages, place, page));
+        entry.with_page(self.together, key, number, |pages, place| self.table().replace(pages, place, page));
     }
 
     /// Creates an object for the first page of a collection or a long string.
@@ -103,7 +103,7 @@ impl Keyspace<'_> {
         if let Some(entry) = keys.get_mut(key).filter(|entry| entry.home.is_none() && !entry.lacks_home)
             && self.source.has_objects()
         {
-            entry.set_home(Some(Home::new(Position::of(&name_of(key)), self.source.revision(), *objects)));
+            entry.set_home(Some(Home::new(self.position(key), self.source.revision(), *objects)));
             *objects += 1;
         }
     }
@@ -204,7 +204,7 @@ impl Keyspace<'_> {
         visit: impl FnOnce(&mut Table, &mut KeyPages, PagePlace<'_>) -> R,
     ) -> Result<R, Error> {
         self.with_entry(key, |entry| {
-            entry.with_page(key, number, |pages, place| visit(&mut self.table(), pages, place))
+            entry.with_page(self.together, key, number, |pages, place| visit(&mut self.table(), pages, place))
         })
     }
 }
@@ -214,13 +214,14 @@ impl Entry {
     #[inline(always)]
     fn with_page<R>(
         &mut self,
+        together: &Together,
         key: &[u8],
         number: u64,
         visit: impl FnOnce(&mut KeyPages, PagePlace<'_>) -> R,
     ) -> R {
         let (owner, position) = match self.home.as_ref().filter(|home| home.contains(number)) {
             Some(home) => (Cow::Borrowed(&home.object[..]), &mut self.object_position),
-            None => (record_name::of_key(key), &mut self.position),
+            None => (together.name(key), &mut self.position),
         };
         let position = *position.get_or_insert_with(|| Position::of(&owner));
         visit(&mut self.pages, PagePlace::new(&owner, position, number))

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use slipring_model::{Error, Position};
+use slipring_model::{Error, Position, Together};
 
 use super::table::{Label, Page};
 use super::{NamedMembers, Table, damaged, page_name};
@@ -119,6 +119,11 @@ pub trait Source {
     /// The revision of the shard before the request. 0 in a quorum bucket.
     fn revision(&self) -> u64 {
         0
+    }
+
+    /// The rules for the slots of its keys.
+    fn together(&self) -> &Together {
+        Together::NONE
     }
 
     /// Keys that may have a value, from a position on, and the position of the rest.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use slipring_model::Error;
 
 use super::paged_string::{PAGE_BYTES, PagedString, xor_into};
-use super::{Entry, Header, Keyspace, name_of};
+use super::{Entry, Header, Keyspace};
 use crate::Kind;
 use crate::varint::{put_sized, put_varint};
 
@@ -135,7 +135,7 @@ impl Keyspace<'_> {
         let header = self.get(key)?;
         let paged = header.as_ref().filter(|header| header.kind == Kind::PagedString);
         let paged = paged.map(|header| PagedString::decode(&header.value)).transpose()?;
-        if paged.is_none() && !self.source.may_page_string(&name_of(key))? {
+        if paged.is_none() && !self.source.may_page_string(&self.name_of(key))? {
             return Ok(Method::Rewrite);
         }
         let inline_length = header.as_ref().map_or(0, |header| header.value.len());

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use indicatif::BinaryBytes;
-use slipring_client::output::{explain, say};
+use slipring_client::output::{explain, say, visible};
 use slipring_model::NodeId;
-use slipring_node::{BucketStatus, ShardStatus, Status};
+use slipring_node::{BucketStatus, HeldSplitStatus, ShardStatus, Status};
 
 use super::{few, table, titled};
 
@@ -53,6 +53,9 @@ pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
                 bucket.name
             );
         }
+        if let Some(held) = &strong.held_split {
+            tell_held_split(&bucket.name, held)?;
+        }
         if strong.needs_more_shards {
             explain!(
                 "bucket \"{0}\" has a large shard, and some nodes have none; `slipring bucket set {0} --set shards=auto` lets it grow over them",
@@ -69,6 +72,28 @@ pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
             );
         }
     }
+    Ok(())
+}
+
+fn tell_held_split(bucket: &str, held: &HeldSplitStatus) -> anyhow::Result<()> {
+    let keys = match held.keys.as_slice() {
+        [] => String::new(),
+        keys => format!(", such as those on {}", keys.join(", ")),
+    };
+    let remedy = match &held.together {
+        Some(rules) => {
+            let quoted = visible(rules).replace('\'', r"'\''");
+            format!(
+                "`slipring bucket convert {bucket} --set together='{quoted}'` keeps their keys in one shard"
+            )
+        }
+        None => format!("`slipring bucket set {bucket} --set shard_bytes=1000MiB` splits it all the same"),
+    };
+    explain!(
+        "bucket \"{bucket}\" does not spread over more nodes until a disk is half full, because a split would slow {:.0} % of its \
+         commands{keys}; {remedy}",
+        100.0 * held.straddling_share
+    );
     Ok(())
 }
 

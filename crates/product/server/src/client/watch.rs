@@ -35,7 +35,7 @@ pub(crate) struct Watching {
     /// Begin with this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "after")]
     from: Option<u64>,
-    /// The shard to watch. With several shards, a prefix without a hash tag needs this or --cursor.
+    /// The shard to watch. With several fixed shards, a prefix without a hash tag needs this or --cursor.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u8>,
     /// Watch the prefix in all shards: from "now" on, or after the cursor of an event in --json.
@@ -107,7 +107,7 @@ impl Watching {
             } else if failing_since.elapsed() > patience {
                 return Err(error.context(format!(
                     "no member continues the watch; repeat it with --{} {after}",
-                    self.place().0
+                    self.place(after).0
                 )));
             }
             members.advance();
@@ -115,15 +115,20 @@ impl Watching {
         }
     }
 
-    /// The option with the place of the watch, and the field of an event that has it.
-    fn place(&self) -> (&'static str, &'static str) {
-        if self.cursor.is_some() { ("cursor", "cursor") } else { ("after", "revision") }
+    /// The option that continues the watch at a place, and the word for that place.
+    fn place(&self, after: &str) -> (&'static str, &'static str) {
+        if self.cursor.is_some() || after.contains('.') {
+            ("cursor", "cursor")
+        } else {
+            ("after", "revision")
+        }
     }
 
     fn path(&self, after: Option<&str>) -> String {
-        let after = after.map(|after| format!("{}={}", self.place().0, escape(after)));
+        let shard = self.shard.filter(|_| after.is_none_or(|after| !after.contains('.')));
+        let after = after.map(|after| format!("{}={}", self.place(after).0, escape(after)));
         let mut query: Vec<String> =
-            after.into_iter().chain(self.shard.map(|shard| format!("shard={shard}"))).collect();
+            after.into_iter().chain(shard.map(|shard| format!("shard={shard}"))).collect();
         let mut path = format!("/v1/watch/{}", escape(&self.bucket));
         if !self.key.is_empty() {
             path = format!("{path}/{}", escape(&self.key));
@@ -153,7 +158,7 @@ impl Watcher<'_> {
                 note!(
                     "slipring: watching at {} after {} {}",
                     port.url(),
-                    self.options.place().1,
+                    self.options.place(after).1,
                     visible(after)
                 );
             }
@@ -183,7 +188,8 @@ impl Watcher<'_> {
             }
             _ => {}
         }
-        self.after = event.get(self.options.place().1).map(plain).or(self.after.take());
+        // After a split, a watch of a prefix gets cursors although it has not asked for them.
+        self.after = event.get("cursor").or(event.get("revision")).map(plain).or(self.after.take());
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Scans with cursors: of the members of a collection, and of the keys of a shard.
 
 use bytes::Bytes;
-use slipring_model::{Cursor, Error, Pattern, Position, record_name};
+use slipring_model::{Cursor, Error, Pattern, Position};
 
 use crate::call::{Call, Keyword};
 use crate::fault::{Done, SYNTAX, ensure};
@@ -139,9 +139,9 @@ fn find_keys(
     let mut end = None::<Cursor>;
     while let Some(position) = from {
         let (mut keys, next) = call.keys.keys(position)?;
-        keys.sort_by_cached_key(|key| Position::of(&record_name::of_key(key)));
+        keys.sort_by_cached_key(|key| call.keys.position(key));
         for key in keys {
-            let own = Cursor::of(Position::of(&record_name::of_key(&key)));
+            let own = Cursor::of(call.keys.position(&key));
             if end.is_some_and(|end| end != own) {
                 return Ok((found, own));
             }

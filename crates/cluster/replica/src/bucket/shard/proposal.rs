@@ -124,6 +124,8 @@ pub struct Proposal<'b> {
     memory: Reservation<'b>,
     has_met_expired: bool,
     has_used_keyspace: bool,
+    /// Present while the leader samples the keys of a request.
+    key_sample: Option<Vec<Bytes>>,
     /// Present on the leader of a bucket with several shards.
     locks: Option<&'b mut Locks>,
     /// Present if blocked clients wait for keys, and the current request must not pass them.
@@ -197,6 +199,7 @@ impl<'b> Proposal<'b> {
             memory: bucket.reservation(),
             has_met_expired: false,
             has_used_keyspace: false,
+            key_sample: None,
             locks: None,
             awaited: None,
             contender: Contender::default(),

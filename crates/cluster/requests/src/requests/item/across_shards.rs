@@ -1,7 +1,7 @@
 //! Finds out whether an item needs a transaction across shards: by the keys that it names, or by those that it has met.
 
 use bytes::Bytes;
-use slipring_model::{Position, record_name};
+use slipring_model::{Position, Together};
 use slipring_service::keyspace::{KeyUse, Reach};
 
 use super::Item;
@@ -56,8 +56,8 @@ impl Item {
 
     /// The names of the records that it will probably read. It may read others too.
     #[must_use]
-    pub fn declared_names(&self) -> Vec<Bytes> {
-        let name_of = |used: KeyUse| Bytes::copy_from_slice(&record_name::of_key(&used.key));
+    pub fn declared_names(&self, together: &Together) -> Vec<Bytes> {
+        let name_of = |used: KeyUse| Bytes::copy_from_slice(&together.name(&used.key));
         let mut names = Vec::new();
         match self {
             Self::Batch(batch) => names.extend(batch.body().key_uses().into_iter().map(name_of)),
@@ -67,7 +67,9 @@ impl Item {
                         names.extend(step.key_uses().into_iter().map(name_of));
                     } else {
                         names.push(step.key().clone());
-                        names.extend(step.scope().names);
+                        let mut scope = step.scope();
+                        scope.rename(together);
+                        names.extend(scope.names);
                     }
                 }
             }
@@ -88,8 +90,10 @@ impl Item {
     }
 
     /// Notes whether it names a key outside of the shard to which it is sent.
-    pub(crate) fn note_places(&mut self, shard: u8, shards: u8) {
-        let is_outside = |name: &Bytes| Position::of(name).shard(shards) != shard;
+    pub(crate) fn note_places(&mut self, together: &Together, shard: u8, shards: u8) {
+        let is_outside = |name: &Bytes| {
+            Position::of(together.rename(name).as_deref().unwrap_or(name)).shard(shards) != shard
+        };
         self.state_mut().spans_shards = match self {
             Self::Batch(batch) => batch.body().reach() == Reach::SeveralShards,
             Self::Transaction(transaction) => {
@@ -100,11 +104,11 @@ impl Item {
     }
 
     /// Follows a split. Returns whether it stays within the shard of its pipeline.
-    pub(crate) fn place_again(&mut self, shard: u8, shards: u8) -> bool {
+    pub(crate) fn place_again(&mut self, together: &Together, shard: u8, shards: u8) -> bool {
         let own = self.position().shard(shards);
         self.state_mut().is_elsewhere = own != shard;
         if !self.spans_shards() {
-            self.note_places(own, shards);
+            self.note_places(together, own, shards);
         }
         !self.leaves_shard()
     }

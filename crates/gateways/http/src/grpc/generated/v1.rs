@@ -53,6 +53,9 @@ pub struct BucketPolicy {
     /// Whether strong buckets with the same `max_bytes` and `eviction` share that limit.
     #[prost(bool, optional, tag = "17")]
     pub shares_limit: ::core::option::Option<bool>,
+    /// The patterns of the keys that a strong bucket keeps in one shard, such as `bull:*:`.
+    #[prost(string, optional, tag = "18")]
+    pub together: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Bucket {

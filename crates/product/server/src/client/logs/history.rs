@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use slipring_apps::logs::tlog::{InclusionProof, VerifierKey, sha256};
 use slipring_client::output::{note, say, visible};
-use slipring_model::{Position, record_name};
+use slipring_model::Slot;
 
 use super::super::{Client, at, escape, plain, time};
 
@@ -33,6 +33,8 @@ struct Page {
     log_key: String,
     next: u64,
     size: u64,
+    /// A node of the previous release sends none, and stores each key in its own slot.
+    slot: Option<u16>,
 }
 
 #[derive(Deserialize)]
@@ -43,9 +45,9 @@ struct Proved {
 }
 
 /// What earlier entries mean for the next one.
-#[derive(Default)]
 struct Reader {
-    /// The shard of the key, since the last `begin`.
+    slot: Slot,
+    /// The shard of the key, since the last `begin` or `split`.
     shard: u8,
     parts: Vec<Vec<u8>>,
     changes: u64,
@@ -62,7 +64,8 @@ impl History {
         let mut page = read(0)?;
         let Page { size, is_behind, .. } = page;
         let key = self.log_key.clone().map_or_else(|| page.log_key.parse(), Ok)?;
-        let mut reader = Reader::default();
+        let slot = page.slot.map_or_else(|| Slot::of(self.key.as_bytes()), Slot);
+        let mut reader = Reader { slot, shard: 0, parts: Vec::new(), changes: 0 };
         loop {
             for proved in &page.entries {
                 let change = reader
@@ -109,9 +112,12 @@ impl Reader {
                 self.parts.push(STANDARD.decode(plain(at(&entry, "/base64")))?);
                 return Ok(None);
             }
-            "begin" => {
+            kind @ ("begin" | "split") => {
                 let shards = at(&entry, "/revisions").as_array().map_or(1, Vec::len);
-                self.shard = Position::of(&record_name::of_key(key.as_bytes())).shard(shards as u8);
+                self.shard = self.slot.start().shard(shards as u8);
+                if kind == "split" {
+                    return Ok(None);
+                }
             }
             "gap" if at(&entry, "/shard") != self.shard => return Ok(None),
             "gap" | "end" => {}

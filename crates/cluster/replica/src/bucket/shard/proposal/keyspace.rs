@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
-use slipring_model::{Actor, Error, Position, limits, record_name};
+use slipring_model::{Actor, Error, Position, Together, limits, record_name};
 use slipring_service::keyspace::table::Page;
 use slipring_service::keyspace::{
     Header, HeaderRecord, KeyUsage, Keyspace, Outcome, ShardRecord, Source, Table,
@@ -24,10 +24,13 @@ const SHARED_VALUE_BYTES_MAX: usize = 256;
 const SHARED_BUFFER_BYTES: usize = 4096;
 /// A table keeps at least this many bytes of clean pages while a proposal runs.
 const CACHE_BYTES_MIN: usize = 4 * 1024 * 1024;
+/// The most keys that one request adds to a sample.
+const SAMPLED_KEYS_MAX: usize = 64;
 
 struct Reader<'r, 'b> {
     proposal: RefCell<&'r mut Proposal<'b>>,
     rows: &'b Mutex<Table>,
+    together: &'b Together,
     shard: RangeInclusive<Position>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
     /// The first failure of that check, or the first key that the request could not use.
@@ -57,12 +60,38 @@ impl Proposal<'_> {
         table.limit_cache(self.cache_bytes_max.max(CACHE_BYTES_MIN));
         drop(table);
         self.has_used_cache = true;
-        let reader =
-            Reader { proposal: RefCell::new(&mut *self), rows, shard, check_time, failure: OnceCell::new() };
+        let together = &self.bucket.policy.together;
+        let reader = Reader {
+            proposal: RefCell::new(&mut *self),
+            rows,
+            together,
+            shard,
+            check_time,
+            failure: OnceCell::new(),
+        };
         let keyspace = Keyspace::new(&reader, context, wants_events);
         let outcome = run(&keyspace).map(move |()| keyspace.finish());
         let outcome = outcome.and_then(|outcome| reader.failure.into_inner().map_or(Ok(outcome), Err));
         outcome.inspect_err(|_| lock(rows).roll_back())
+    }
+
+    /// Begins to note the keys that commands really use, which a script need not declare.
+    pub fn begin_key_sample(&mut self) {
+        self.key_sample = Some(Vec::new());
+    }
+
+    /// Ends that, and returns the names of the first keys.
+    pub fn take_key_sample(&mut self) -> Vec<Bytes> {
+        self.key_sample.take().unwrap_or_default()
+    }
+
+    #[inline]
+    fn sample_key(&mut self, name: &[u8]) {
+        if let Some(names) = self.key_sample.as_mut().filter(|names| names.len() < SAMPLED_KEYS_MAX)
+            && record_name::is_key(name)
+        {
+            names.push(Bytes::copy_from_slice(name));
+        }
     }
 
     /// Whether [`Proposal::run_on_demand`] was called since the last call.
@@ -85,7 +114,12 @@ impl Proposal<'_> {
             None => {
                 // No value has expired at time 0. A request must miss one only after a change has removed it.
                 let (keys, next) = self.bucket.keys(range, limits::PAGE_RECORDS_MAX, 0)?;
-                (keys.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))).collect(), next)
+                (
+                    keys.iter()
+                        .map(|key| Bytes::copy_from_slice(&self.bucket.policy.together.name(key)))
+                        .collect(),
+                    next,
+                )
             }
         };
         names.extend(self.changed_keys());
@@ -234,6 +268,7 @@ impl Source for Reader<'_, '_> {
     ) -> Result<(Option<Header>, Option<HeaderRecord>), Error> {
         let position = self.enter(Position::of(name))?;
         let proposal = &mut **self.proposal.borrow_mut();
+        proposal.sample_key(name);
         let mut header = None;
         if let Some(record) = proposal.read_usual_header(position, name, now_ms, &mut header)? {
             return Ok((header, Some(record)));
@@ -248,6 +283,10 @@ impl Source for Reader<'_, '_> {
             });
         })?;
         Ok((header, None))
+    }
+
+    fn together(&self) -> &Together {
+        self.together
     }
 
     fn note_use(&self, position: Position) {

@@ -156,7 +156,8 @@ impl Proposal<'_> {
         let mut records = Records::new();
         let mut surpluses = Vec::new();
         let before = self.bytes_read;
-        for step in &steps {
+        for step in &mut steps {
+            step.scope.rename(&self.bucket.policy.together);
             self.load_all(&mut records, &mut surpluses, &step.key, &step.scope, before)?;
         }
         let mut assembled = BTreeMap::new();

@@ -77,6 +77,7 @@ def check_feeds(tmp_path, shards, moments):
 
         began, ended = rounds.times[1][1] + 100, rounds.times[-1][1]
         wait_until_covered(ended, target)
+        backup("verify", target)
         just_after_splits = [one["at_ms"] for one in logged if one["type"] == "split"]
         at_random = random.Random(shards).sample(range(began, ended), moments)
         for index, moment in enumerate([*just_after_splits, *at_random, ended]):

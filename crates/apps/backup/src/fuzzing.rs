@@ -45,7 +45,7 @@ pub fn read(bytes: &[u8]) -> [bool; 3] {
         drop(drain(Files { key, ..files }, &[layer(&raw)]));
     }
     let records = drain(files, &[layer(&packed), layer(&packed)]);
-    let replayed = layers_of(&[(files, &log(&packed))], None, files, SORTED_BYTES);
+    let replayed = layers_of(&[(files, &log(&packed))], None, files, SORTED_BYTES, &mut |_| {});
     let is_log = replayed.is_ok_and(|layers| match drain(files, &layers) {
         // Only the merge can notice that a splice has no record.
         Err(Error::Damaged { place, .. }) if place == "the saved log" => false,

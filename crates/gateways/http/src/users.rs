@@ -10,6 +10,7 @@ use slipring_ring::Record;
 
 use super::failure::Failure;
 use super::json::{JsonBody, parse_json};
+use super::parameters::Parameters;
 
 /// Rules for a user.
 #[derive(Deserialize)]
@@ -39,6 +40,12 @@ struct Wanted {
     add_only: bool,
 }
 
+#[derive(Deserialize)]
+pub(super) struct Listing {
+    #[serde(default, deserialize_with = "slipring_input::field::boolean")]
+    acl: bool,
+}
+
 #[derive(Serialize)]
 pub(super) struct UserList {
     users: Vec<UserReply>,
@@ -47,6 +54,9 @@ pub(super) struct UserList {
 #[derive(Serialize)]
 struct UserReply {
     access_keys: Vec<TokenReply>,
+    /// With the parameter acl: its rules for an ACL file of Redis or Valkey.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acl_rules: Option<String>,
     is_enabled: bool,
     name: String,
     needs_password: bool,
@@ -86,19 +96,36 @@ pub(super) struct History {
 ///
 /// # Operation
 /// - Tag: Users
+/// - Query `acl`: Also return acl_rules, with the SHA-256 hashes of passwords. `{ type = "boolean", default = false }`
 /// - 200: The users. Passwords and secrets of tokens are left out.
-pub(super) async fn list(State(node): State<Node>) -> Result<Json<UserList>, Failure> {
-    let users = node.users().all()?;
-    let users = users.iter().map(|(name, user)| describe(name, user)).collect();
+pub(super) async fn list(
+    State(node): State<Node>,
+    Parameters(listing): Parameters<Listing>,
+) -> Result<Json<UserList>, Failure> {
+    let layout = node.layout();
+    let number_of = |name: &str| match layout.bucket_named(name) {
+        Some((bucket, _)) => Some(layout.databases().number_of(bucket)),
+        // A reserved database gets this name at its first use.
+        None => name
+            .strip_prefix("db")?
+            .parse()
+            .ok()
+            .filter(|number| layout.bucket_of_database(*number).is_none()),
+    };
+    let mut users = Vec::new();
+    for (name, user) in node.users().all()?.iter() {
+        users.push(describe(name, user, listing.acl.then(|| user.portable_rules(&number_of))));
+    }
     Ok(Json(UserList { users }))
 }
 
-fn describe(name: &str, user: &User) -> UserReply {
+fn describe(name: &str, user: &User, acl_rules: Option<String>) -> UserReply {
     let permissions: Vec<String> = user.selectors().map(ToString::to_string).collect();
     let (keys, tokens): (Vec<_>, Vec<_>) =
         user.tokens().iter().partition(|token| token.access_key_id().is_some());
     UserReply {
         name: name.to_owned(),
+        acl_rules,
         is_enabled: user.is_on,
         needs_password: !user.is_open,
         passwords: user.password_hashes().count(),

@@ -9,7 +9,7 @@ use slipring_model::{BucketId, BucketName};
 
 use crate::glob::Glob;
 use crate::rights::{Command, Demand, Denied, KeyUse, Right};
-use crate::vocabulary::{is_category, is_family};
+use crate::vocabulary::{is_category, is_empty_category, is_family, is_portable};
 
 pub(crate) const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
@@ -104,8 +104,8 @@ impl Selector {
             "resetchannels" => self.channels.clear(),
             "allcommands" | "+@all" => self.commands = Commands { are_all: true, rules: Vec::new() },
             "nocommands" | "-@all" => self.commands = Commands::default(),
-            "allbuckets" => self.buckets = Buckets::All,
-            "resetbuckets" => self.buckets = Buckets::These(Vec::new(), Vec::new()),
+            "allbuckets" | "alldbs" => self.buckets = Buckets::All,
+            "resetbuckets" | "resetdbs" => self.buckets = Buckets::These(Vec::new(), Vec::new()),
             _ => return self.apply_named(rule, knows),
         }
         Ok(())
@@ -119,6 +119,9 @@ impl Selector {
     fn apply_named(&mut self, rule: &str, knows: &dyn Fn(&str) -> bool) -> Result<(), &'static str> {
         if let Some(name) = rule.strip_prefix("bucket=") {
             return self.add_bucket(name);
+        }
+        if let Some(numbers) = rule.strip_prefix("db=") {
+            return self.set_databases(numbers);
         }
         // The text of a user has spaces between its rules.
         if rule.contains(char::is_whitespace) {
@@ -174,6 +177,32 @@ impl Selector {
             Buckets::All => self.buckets = Buckets::These(vec![name], Vec::new()),
         }
         Ok(())
+    }
+
+    /// Applies Valkey's `db=0,1`. Rights stay with the data, so the rule means the buckets by their first names.
+    fn set_databases(&mut self, numbers: &str) -> Result<(), &'static str> {
+        self.buckets = Buckets::These(Vec::new(), Vec::new());
+        for number in numbers.split(',') {
+            match number.parse::<u32>().map_err(|_| SYNTAX)? {
+                0 => self.add_bucket("default")?,
+                number => self.add_bucket(&format!("db{number}"))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The rules as Valkey reads them. `number_of` returns the database of a bucket.
+    pub(crate) fn portable_rules(&self, number_of: &dyn Fn(&str) -> Option<u32>) -> String {
+        let mut portable = Self { buckets: Buckets::All, ..self.clone() };
+        portable.commands.rules.retain(|(_, word)| is_portable(word));
+        let Buckets::These(names, _) = &self.buckets else { return portable.to_string() };
+        let numbers = names.iter().filter_map(|name| number_of(name));
+        let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
+        if numbers.is_empty() {
+            format!("{portable} resetdbs")
+        } else {
+            format!("{portable} db={}", numbers.join(","))
+        }
     }
 
     /// Looks up the buckets that exist now.
@@ -293,6 +322,8 @@ impl Commands {
         knows: &dyn Fn(&str) -> bool,
     ) -> Result<(), &'static str> {
         let is_known = match word.strip_prefix('@') {
+            // The rule would have no effect, and earlier releases could not read it.
+            Some(category) if is_empty_category(category) => return Ok(()),
             Some(category) => is_category(category),
             None => knows(word) || is_allowed && is_first_argument(word, knows),
         };
@@ -389,6 +420,13 @@ mod tests {
             ("allkeys allchannels allcommands", "~* &* +@all"),
             ("%R~a* %W~a* %R~b &c +get +set -get", "~a* %R~b resetchannels &c -@all +set -get"),
             ("~a %RW~*", "~* resetchannels -@all"),
+            (
+                "+cluster|migrateslots +json.get +@array",
+                "resetchannels -@all +cluster|migrateslots +json.get",
+            ),
+            ("db=5 db=0,2", "resetchannels resetbuckets bucket=default bucket=db2 -@all"),
+            ("resetdbs", "resetchannels resetbuckets -@all"),
+            ("db=1 alldbs", "resetchannels -@all"),
             ("%R~* ~a %W~*", "~* resetchannels -@all"),
             ("+config|get +config bucket=orders", "resetchannels resetbuckets bucket=orders -@all +config"),
         ] {
@@ -402,7 +440,7 @@ mod tests {
         let problem = |before: &str, rule: &str| {
             selector(before).apply(rule, &crate::is_redis_command).expect_err("wrong")
         };
-        for rule in ["foo", "%~a", "%RR~a", "%R", "~a b", "+get|a b", "", "bucket=a/b"] {
+        for rule in ["foo", "%~a", "%RR~a", "%R", "~a b", "+get|a b", "", "bucket=a/b", "db=", "db=1,x"] {
             assert!([SYNTAX, "The bucket has no valid name"].contains(&problem("resetkeys", rule)), "{rule}");
         }
         for rule in ["+nosuch", "-@nosuch", "+config|nosuch", "-get|x", "+"] {

@@ -81,6 +81,23 @@ impl User {
         if is_same { Ok(text) } else { Err("These rules cannot be stored") }
     }
 
+    /// The rules for an ACL file of Redis or Valkey, without tokens and hashes of Argon2id. `number_of` returns the database of a
+    /// bucket.
+    #[must_use]
+    pub fn portable_rules(&self, number_of: &dyn Fn(&str) -> Option<u32>) -> String {
+        let mut rules = vec![if self.is_on { "on" } else { "off" }.to_owned()];
+        if self.is_open {
+            rules.push("nopass".to_owned());
+        }
+        let hashes = self.passwords.iter().filter(|password| matches!(password, Password::Sha256(_)));
+        rules.extend(hashes.map(|password| format!("#{}", password.text())));
+        rules.push(self.root.portable_rules(number_of));
+        rules.extend(
+            self.selectors.iter().map(|selector| format!("({})", selector.portable_rules(number_of))),
+        );
+        rules.join(" ")
+    }
+
     /// Reads the text of a user.
     ///
     /// # Errors
@@ -381,6 +398,17 @@ mod tests {
             assert_eq!(changed(text, "sanitize-payload").as_deref(), Ok(text), "{text}");
         }
         assert_eq!(User::unrestricted().to_string(), "on nopass ~* &* +@all");
+    }
+
+    #[test]
+    fn portable_rules_omit_what_only_slipring_knows() {
+        let mut user = User::create().expect("created");
+        let rules = format!("on >own {SHA} ~* +get +slipring.acks bucket=jobs (+set bucket=gone)");
+        user.apply(rules.split(' '), &is_redis_command).expect("valid");
+        assert_eq!(
+            user.portable_rules(&|name| (name == "jobs").then_some(3)),
+            format!("on {SHA} ~* resetchannels -@all +get db=3 (resetchannels -@all +set resetdbs)")
+        );
     }
 
     #[test]

@@ -146,8 +146,6 @@ fn name_and_rules(line: &Directive, channels: &str) -> anyhow::Result<(String, V
         let rule = rule_as_text(word).ok_or_else(|| line.error("has a rule that is not UTF-8"))?;
         match rule.to_ascii_lowercase().as_str() {
             "reset" => rules.extend(reset()),
-            // Valkey writes this for each user that is not limited to some databases.
-            "alldbs" => {}
             _ => rules.push(rule),
         }
     }

@@ -26,6 +26,7 @@ mod scripts;
 mod sentinel;
 mod server;
 mod services;
+mod size_limit;
 mod slow_log;
 mod snapshot;
 mod tracking;

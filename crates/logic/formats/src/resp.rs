@@ -6,6 +6,6 @@ mod parse;
 mod reply;
 mod sink;
 
-pub use parse::{Command, Parser, ProtocolError, UsualCommand, decimal, words};
+pub use parse::{Command, Parser, ProtocolError, UsualCommand, decimal, memory_size, words};
 pub use reply::{Element, Elements};
 pub use sink::{Digits, Sink};

@@ -80,20 +80,7 @@ impl Directive {
 
     /// A number of bytes. Unlike in the flags, `1m` is a power of ten and `1mb` a power of two.
     pub(super) fn size(&self) -> anyhow::Result<u64> {
-        const UNITS: [(&str, u64); 8] = [
-            ("", 1),
-            ("b", 1),
-            ("k", 1_000),
-            ("kb", 1 << 10),
-            ("m", 1_000_000),
-            ("mb", 1 << 20),
-            ("g", 1_000_000_000),
-            ("gb", 1 << 30),
-        ];
-        let text = self.text()?.to_ascii_lowercase();
-        let in_unit = |(unit, bytes)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(bytes);
-        let size = UNITS.into_iter().find_map(in_unit);
-        size.ok_or_else(|| {
+        slipring_formats::resp::memory_size(self.text()?).ok_or_else(|| {
             self.error("must be a whole number of bytes, k, kb, m, mb, g or gb, such as 512mb")
         })
     }

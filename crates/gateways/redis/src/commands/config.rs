@@ -6,12 +6,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
-use slipring_model::{KeyEvents, Pattern, UnknownClass, limits};
+use slipring_model::bucket::Durability;
+use slipring_model::{BucketPolicy, KeyEvents, Pattern, UnknownClass, limits};
 use slipring_node::Internals;
 use slipring_ring::Command::SelectKeyEvents;
 
-use super::info::{memory_limit, memory_policy};
+use super::info::{durability, memory_limit, memory_policy, selected_policy};
 use super::row::{Row, family, row};
+use super::size_limit::{self, LimitChange};
 use super::{SYNTAX, acl, argument, help_row, shown, word};
 use crate::reply::error_text;
 use crate::server::Server;
@@ -37,7 +39,10 @@ const CONFIG: &[Row] = &[
         "(parameter value)...",
         DIFFERS | MANAGES | ALL_NODES | ALL_SUCCEEDED,
         Wait(set),
-        ("2.0.0", "Changes settings of this node until it stops, and `notify-keyspace-events` of all nodes."),
+        (
+            "2.0.0",
+            "Changes settings of this node until it stops, and the size limit and `notify-keyspace-events` of all nodes.",
+        ),
     ),
 ];
 
@@ -54,14 +59,17 @@ enum Change {
     Number { range: fn(&Server) -> RangeInclusive<i64>, set: fn(&Server, i64) },
     /// The events of keys that clients receive. All nodes share this setting.
     KeyEvents,
+    /// A part of the size limit of the selected database.
+    SizeLimit(fn(&BucketPolicy, &str) -> Result<LimitChange, String>),
 }
 
 /// A valid change of a setting.
 enum Checked {
-    /// The setting has this value already, and cannot change.
+    /// The setting has this value already.
     Same,
     Number(fn(&Server, i64), i64),
     KeyEvents(KeyEvents),
+    SizeLimit(LimitChange),
 }
 
 const fn fixed(name: &'static str, get: fn(&Session) -> String) -> Setting {
@@ -81,7 +89,12 @@ const SECONDS: fn(&Server) -> RangeInclusive<i64> = |_| 0..=i64::from(i32::MAX);
 const ANY_NUMBER: fn(&Server) -> RangeInclusive<i64> = |_| 0..=i64::MAX;
 
 static SETTINGS: &[Setting] = &[
-    fixed("appendonly", |_| "no".to_owned()),
+    fixed("appendfsync", |session| {
+        if durability(session) == Durability::Fsync { "always" } else { "no" }.to_owned()
+    }),
+    fixed("appendonly", |session| {
+        if durability(session) == Durability::None { "no" } else { "yes" }.to_owned()
+    }),
     fixed("cluster-enabled", |session| if session.view == View::Cluster { "yes" } else { "no" }.to_owned()),
     fixed("databases", |session| {
         if session.view == View::Cluster { 1 } else { database::count(&session.node.layout()) }.to_string()
@@ -98,11 +111,19 @@ static SETTINGS: &[Setting] = &[
         |server| 1..=i64::try_from(server.clients.limit_max()).unwrap_or(i64::MAX),
         |server, limit| server.clients.set_limit(usize::try_from(limit).unwrap_or(usize::MAX)),
     ),
-    fixed("maxmemory", |session| memory_limit(session).to_string()),
+    Setting {
+        name: "maxmemory",
+        get: |session| memory_limit(session).to_string(),
+        change: Some(Change::SizeLimit(size_limit::read_max_bytes)),
+    },
     fixed("maxmemory-clients", |session| {
         Internals::of(&session.node).client_memory().bytes_max().to_string()
     }),
-    fixed("maxmemory-policy", |session| memory_policy(session).to_owned()),
+    Setting {
+        name: "maxmemory-policy",
+        get: |session| memory_policy(session).to_owned(),
+        change: Some(Change::SizeLimit(size_limit::read_eviction)),
+    },
     Setting {
         name: "notify-keyspace-events",
         get: |session| session.node.layout().key_events().to_string(),
@@ -173,7 +194,16 @@ fn set<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> 
             Ok(changes) => changes,
             Err(error) => return session.writer.error(error),
         };
-        // The other nodes may refuse this change, so it comes first.
+        // The other nodes may refuse these changes, so they come first.
+        let of_limit =
+            |change: &Checked| if let Checked::SizeLimit(change) = change { Some(*change) } else { None };
+        let limit_changes: Vec<_> = changes.iter().filter_map(of_limit).collect();
+        if !limit_changes.is_empty() {
+            let change = size_limit::apply(&session.node, session.database.number(), &limit_changes);
+            if let Err(error) = acl::authored(session.choices.login.caller().cloned(), change).await {
+                return session.writer.error(error_text(&error));
+            }
+        }
         for change in &changes {
             if let Checked::KeyEvents(selected) = change
                 && *selected != session.node.layout().key_events()
@@ -216,23 +246,26 @@ fn read_changes(session: &Session, pairs: &[Bytes]) -> Result<Vec<Checked>, Vec<
 
 /// Checks the new value of a setting. A fixed setting accepts only its current value.
 fn checked(session: &Session, setting: &Setting, value: &[u8]) -> Result<Checked, String> {
-    let Some(change) = &setting.change else {
-        let is_same = (setting.get)(session).as_bytes().eq_ignore_ascii_case(value);
-        let why = match setting.name {
-            "maxmemory" => "can't set immutable config: run `slipring bucket set NAME --set max_bytes=SIZE`",
-            "maxmemory-policy" => {
-                "can't set immutable config: run `slipring bucket set NAME --set eviction=POLICY`"
-            }
-            _ => {
-                "can't set immutable config: it is a setting of the node or of its buckets, see `slipring config`"
-            }
-        };
-        return if is_same { Ok(Checked::Same) } else { Err(why.to_owned()) };
-    };
-    let Change::Number { range, set } = change else {
-        let selected =
-            String::from_utf8_lossy(value).parse().map_err(|error: UnknownClass| error.to_string())?;
-        return Ok(Checked::KeyEvents(selected));
+    let text = String::from_utf8_lossy(value);
+    let is_same = (setting.get)(session).eq_ignore_ascii_case(&text);
+    let (range, set) = match &setting.change {
+        Some(Change::Number { range, set }) => (range, set),
+        Some(Change::KeyEvents) => {
+            return text.parse().map(Checked::KeyEvents).map_err(|error: UnknownClass| error.to_string());
+        }
+        None | Some(Change::SizeLimit(_)) if is_same => return Ok(Checked::Same),
+        Some(Change::SizeLimit(read)) => {
+            let policy = selected_policy(session).ok_or("the database has no bucket; SELECT another one")?;
+            return read(&policy, &text).map(Checked::SizeLimit);
+        }
+        // Test suites send this to spare the disk. They lose nothing if the bucket keeps its log.
+        None if setting.name == "appendonly" && text.eq_ignore_ascii_case("no") => return Ok(Checked::Same),
+        None if setting.name.starts_with("append") => {
+            return Err("can't set immutable config: it follows from the durability of the bucket, see `slipring bucket convert --help`".to_owned());
+        }
+        None => {
+            return Err("can't set immutable config: it is a setting of the node or of its buckets, see `slipring config`".to_owned());
+        }
     };
     let range = range(&session.server);
     match decimal(value) {

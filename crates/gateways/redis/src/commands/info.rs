@@ -2,13 +2,16 @@
 
 use std::fmt::Write as _;
 use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use slipring_model::Room;
-use slipring_model::bucket::OnFull;
-use slipring_node::{Internals, process};
+use slipring_model::bucket::{Durability, OnFull};
+use slipring_model::{BucketPolicy, Room};
+use slipring_node::{Internals, TopicKind, process};
 
 use crate::REDIS_VERSION;
 use crate::executor::keyless::{Context, Fields};
+use crate::server::clients::Activity;
+use crate::server::denials::Reason;
 use crate::session::{Session, View};
 use crate::spec::Spec;
 
@@ -129,11 +132,17 @@ fn server(session: &Session) -> Vec<(&'static str, String)> {
 
 fn clients(session: &Session) -> Vec<(&'static str, String)> {
     let clients = &session.server.clients;
+    let open = clients.open();
+    let largest = |buffer: fn(&Activity) -> &AtomicUsize| {
+        open.iter().map(|client| buffer(&client.activity).load(Relaxed)).max().unwrap_or(0).to_string()
+    };
     vec![
         ("connected_clients", clients.count().to_string()),
         ("maxclients", clients.limit().to_string()),
         ("blocked_clients", (session.server.pause.waiting() + session.server.clients.blocked()).to_string()),
-        ("pubsub_clients", clients.open().iter().filter(|client| client.is_subscriber()).count().to_string()),
+        ("client_recent_max_input_buffer", largest(|activity| &activity.input_bytes)),
+        ("client_recent_max_output_buffer", largest(|activity| &activity.output_bytes)),
+        ("pubsub_clients", open.iter().filter(|client| client.is_subscriber()).count().to_string()),
         ("tracking_clients", session.server.tracking.count().to_string()),
     ]
 }
@@ -161,38 +170,66 @@ fn memory(session: &Session) -> Vec<(&'static str, String)> {
         ("mem_clients_normal", clients.bytes().to_string()),
         ("mem_clients_max", clients.bytes_max().to_string()),
         ("mem_clients_refused", clients.refused().to_string()),
+        ("number_of_cached_scripts", session.server.scripts.count().to_string()),
+        ("active_defrag_running", "0".to_owned()),
         ("maxmemory", limit.to_string()),
         ("maxmemory_human", human(limit)),
         ("maxmemory_policy", memory_policy(session).to_owned()),
     ]
 }
 
-/// The size limit of the selected strong bucket, or else the limit for the buckets in memory.
-pub(super) fn memory_limit(session: &Session) -> u64 {
+/// The policy of the selected database. A reserved one without a bucket will get that of `default`.
+pub(super) fn selected_policy(session: &Session) -> Option<BucketPolicy> {
     let layout = session.node.layout();
-    let own = layout.buckets().get(&session.bucket).and_then(|bucket| bucket.policy.size_limit().max_bytes);
-    own.map_or_else(|| session.node.spaces().1.limit, NonZeroU64::get)
+    let entry = layout.buckets().get(&session.bucket).or_else(|| Some(layout.bucket_named("default")?.1))?;
+    Some(entry.policy.clone())
+}
+
+/// The size limit of the selected bucket. A quorum bucket without one has the limit for all buckets in memory.
+pub(super) fn memory_limit(session: &Session) -> u64 {
+    match selected_policy(session) {
+        Some(policy) if policy.is_strong() || policy.max_bytes.is_some() => {
+            policy.max_bytes.map_or(0, NonZeroU64::get)
+        }
+        _ => session.node.spaces().1.limit,
+    }
 }
 
 /// The name that Redis has for the behaviour of the selected bucket when the memory is full.
 pub(super) fn memory_policy(session: &Session) -> &'static str {
-    let layout = session.node.layout();
-    let bucket = layout.buckets().get(&session.bucket);
-    match bucket.map(|bucket| &bucket.policy) {
+    match selected_policy(session) {
         Some(policy) if policy.on_full == OnFull::Evict => "allkeys-lru",
         Some(policy) => policy.size_limit().eviction.name(),
         None => "noeviction",
     }
 }
 
+/// What a write to the selected bucket survives.
+pub(super) fn durability(session: &Session) -> Durability {
+    selected_policy(session).map_or(Durability::None, |policy| policy.durability)
+}
+
+/// The WAL stands for the append-only file of Redis, and a backup for its snapshot.
 fn persistence(session: &Session) -> Vec<(&'static str, String)> {
     let (disk, _) = session.node.spaces();
+    let layout = session.node.layout();
+    let backups = layout.backups();
+    let status = |is_ok: bool| if is_ok { "ok" } else { "err" }.to_owned();
+    let takes_writes = disk.room == Room::Ample;
+    let is_disk_hung = Internals::of(&session.node).stalls().is_disk_hung();
     vec![
         ("loading", "0".to_owned()),
         ("async_loading", "0".to_owned()),
         ("rdb_bgsave_in_progress", "0".to_owned()),
-        ("aof_enabled", "0".to_owned()),
-        ("disk_takes_writes", u8::from(disk.room == Room::Ample).to_string()),
+        ("rdb_last_save_time", backups.last.as_ref().map_or(0, |last| last.started_ms / 1_000).to_string()),
+        ("rdb_last_bgsave_status", status(backups.failure.is_none())),
+        ("aof_enabled", u8::from(durability(session) != Durability::None).to_string()),
+        ("aof_rewrite_in_progress", "0".to_owned()),
+        ("aof_rewrite_scheduled", "0".to_owned()),
+        ("aof_last_bgrewrite_status", status(true)),
+        ("aof_last_write_status", status(takes_writes && !is_disk_hung)),
+        ("module_fork_in_progress", "0".to_owned()),
+        ("disk_takes_writes", u8::from(takes_writes).to_string()),
         ("disk_free", disk.free.to_string()),
         ("disk_reserve", disk.reserve.to_string()),
     ]
@@ -201,6 +238,8 @@ fn persistence(session: &Session) -> Vec<(&'static str, String)> {
 fn stats(session: &Session) -> Vec<(&'static str, String)> {
     let (clients, stats) = (&session.server.clients, &session.server.stats);
     let ((hits, misses), (input, output)) = (stats.hits_and_misses(), stats.traffic());
+    let topics = |kind| session.node.channels().subscribed_on_node(kind, Vec::new()).len().to_string();
+    let denied = |reason| session.server.denials.total(reason).to_string();
     vec![
         ("total_connections_received", clients.accepted().to_string()),
         ("total_commands_processed", stats.calls().to_string()),
@@ -212,7 +251,17 @@ fn stats(session: &Session) -> Vec<(&'static str, String)> {
         ("evicted_keys", Internals::of(&session.node).evicted_keys().to_string()),
         ("keyspace_hits", hits.to_string()),
         ("keyspace_misses", misses.to_string()),
+        ("pubsub_channels", topics(TopicKind::Channel)),
+        ("pubsub_patterns", topics(TopicKind::Pattern)),
+        ("pubsubshard_channels", topics(TopicKind::Sharded)),
+        ("latest_fork_usec", "0".to_owned()),
+        ("total_forks", "0".to_owned()),
+        ("migrate_cached_sockets", "0".to_owned()),
         ("total_error_replies", stats.errors().values().sum::<u64>().to_string()),
+        ("acl_access_denied_auth", denied(Reason::Login)),
+        ("acl_access_denied_cmd", denied(Reason::Command)),
+        ("acl_access_denied_key", denied(Reason::Key)),
+        ("acl_access_denied_channel", denied(Reason::Channel)),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! Denied commands and failed logins, for ACL LOG.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 
@@ -14,7 +14,7 @@ const OBJECT_BYTES_MAX: usize = 256;
 const CLIENT_BYTES_MAX: usize = 4096;
 
 /// The reason for a denial.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     Command,
     Key,
@@ -69,13 +69,22 @@ impl Denial {
     }
 }
 
-/// The latest denials, the newest first.
+/// The denials of a node.
 #[derive(Default)]
-pub(crate) struct Denials(Mutex<(u64, VecDeque<Denial>)>);
+pub(crate) struct Denials(Mutex<DenialLog>);
+
+#[derive(Default)]
+struct DenialLog {
+    next_id: u64,
+    /// The latest denials, the newest first.
+    entries: VecDeque<Denial>,
+    totals: BTreeMap<Reason, u64>,
+}
 
 impl Denials {
     pub(crate) fn add(&self, denial: Denial, now_ms: u64) {
-        let (next_id, entries) = &mut *self.0.lock();
+        let DenialLog { next_id, entries, totals } = &mut *self.0.lock();
+        *totals.entry(denial.reason).or_default() += 1;
         let is_recent =
             |known: &Denial| now_ms.saturating_sub(known.updated_ms) < SPAN_MS && known.is_like(&denial);
         let known = entries.iter().position(is_recent).and_then(|at| entries.remove(at));
@@ -93,11 +102,16 @@ impl Denials {
     }
 
     pub(crate) fn latest(&self, count: usize) -> Vec<Denial> {
-        self.0.lock().1.iter().take(count).cloned().collect()
+        self.0.lock().entries.iter().take(count).cloned().collect()
+    }
+
+    /// The number of denials since the start of the node.
+    pub(crate) fn total(&self, reason: Reason) -> u64 {
+        self.0.lock().totals.get(&reason).copied().unwrap_or(0)
     }
 
     pub(crate) fn clear(&self) {
-        self.0.lock().1.clear();
+        self.0.lock().entries.clear();
     }
 }
 
@@ -116,6 +130,7 @@ mod tests {
         let seen: Vec<_> =
             denials.latest(9).into_iter().map(|entry| (entry.object, entry.count, entry.id)).collect();
         assert_eq!(seen, [(b"b".to_vec(), 1, 2), (b"a".to_vec(), 1, 1), (b"a".to_vec(), 3, 0)]);
+        assert_eq!([Reason::Key, Reason::Login].map(|reason| denials.total(reason)), [5, 0]);
         (0..300).for_each(|number: u32| denials.add(denial(&number.to_le_bytes()), 0));
         assert_eq!(denials.latest(999).len(), ENTRIES_MAX);
     }

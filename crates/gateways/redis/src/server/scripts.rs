@@ -140,6 +140,12 @@ impl Scripts {
         Ok(script)
     }
 
+    pub(crate) fn count(&self) -> usize {
+        let loaded = self.loaded.lock();
+        let evaluated = self.evaluated.lock();
+        loaded.by_sha.len() + evaluated.by_sha.keys().filter(|sha| !loaded.by_sha.contains_key(*sha)).count()
+    }
+
     pub(crate) fn clear(&self) {
         [&self.loaded, &self.evaluated].iter().for_each(|cache| *cache.lock() = Cache::default());
     }

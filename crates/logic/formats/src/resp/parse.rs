@@ -255,6 +255,25 @@ fn short_length(line: &[u8]) -> Option<(i64, usize)> {
     None
 }
 
+/// Parses a number of bytes in a setting of Redis, where `k` is 1,000 and `kb` is 1,024.
+#[must_use]
+pub fn memory_size(text: &str) -> Option<u64> {
+    const UNITS: [(&str, u64); 8] = [
+        ("", 1),
+        ("b", 1),
+        ("k", 1_000),
+        ("kb", 1 << 10),
+        ("m", 1_000_000),
+        ("mb", 1 << 20),
+        ("g", 1_000_000_000),
+        ("gb", 1 << 30),
+    ];
+    let text = text.to_ascii_lowercase();
+    UNITS
+        .into_iter()
+        .find_map(|(unit, bytes)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(bytes))
+}
+
 /// Parses a decimal integer of the protocol: without spaces, `+` or leading zeros. Returns `None` if it is invalid or
 /// exceeds 64 bits.
 #[must_use]

@@ -16,7 +16,7 @@ use aws_lc_rs::digest;
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
 use slipring_model::{Backoff, ErrorKind};
-use slipring_node::{Internals, Node};
+use slipring_node::{ArchivedLogs, Internals, Node};
 use slipring_ring::{BackupChange, BackupSchedule, Backups, FailedBackup};
 use slipring_tasks::coarse_sleep;
 use tokio::runtime::Handle;
@@ -104,8 +104,17 @@ async fn measure(node: &Node, archived: watch::Receiver<Archived>) {
     loop {
         let lag_ms = archived.borrow().until_ms.map_or(0, |until_ms| node.wall_ms().saturating_sub(until_ms));
         lag.set((lag_ms / 1_000).cast_signed());
+        let logs = restorable_logs(&archived.borrow(), node.layout().backups());
+        Internals::of(node).report_archived_logs(logs);
         coarse_sleep(INTERVAL).await;
     }
+}
+
+/// A log that is new or has a gap restores nothing until the next backup has ended.
+fn restorable_logs(archived: &Archived, backups: &Backups) -> Option<ArchivedLogs> {
+    let has_backup = backups.scheduled_ms? >= archived.backup_due_ms.unwrap_or(0);
+    let until_ms = archived.until_ms.filter(|_| archived.has_stored && has_backup)?;
+    Some(ArchivedLogs { until_ms, buckets: archived.followed.clone() })
 }
 
 async fn take_backups(

@@ -1,16 +1,28 @@
 //! Changes of the layout that clients ask for: each goes to the audit log, and with its author to the history.
 
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use parking_lot::Mutex;
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
 use slipring_model::bucket::{ReadMode, SizeLimit};
 use slipring_model::{BucketId, ClusterId, Error};
 use slipring_repair::Global;
-use slipring_requests::Routing;
+use slipring_requests::{LocalNode, Routing};
 use slipring_ring::{
     Amendment, Applied, Author, BackupChange, Change, Changes, Command, ConversionChange, Databases,
     FenceChange, LabelChange, Labels, Layout, NEWEST_LEVEL, NodeChange, Proposal, RewindChange, RewindStage,
     SettingValues, StopChange, Switch, TrustChange, UpgradeEnd,
 };
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, warn_limited};
+use tokio::sync::oneshot;
+
+/// The protocol version from which the history has flushes.
+const FLUSHES_LEVEL: u8 = 15;
+/// The history omits a flush that repeats the last one within so many milliseconds. Test suites flush all the time.
+const FLUSH_REPETITION_MS: u64 = 1_000;
+/// A flush waits so long for its record, because it must also work while the layout group has no majority.
+const FLUSH_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A change of the layout, before it has its author.
 #[expect(clippy::large_enum_variant, reason = "it becomes a proposal, which has the size of a command")]
@@ -161,7 +173,8 @@ impl Edit {
             Self::Rewind(RewindChange::Begin(plan)) => {
                 let buckets =
                     if plan.chosen.is_empty() { "all buckets".to_owned() } else { plan.chosen.join(", ") };
-                format!("rewind {buckets} to Unix millisecond {}", plan.to_ms)
+                let moment = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(plan.to_ms));
+                format!("rewind {buckets} to {moment}")
             }
             Self::Rewind(RewindChange::Note(..)) => "note the progress of the rewind".to_owned(),
             Self::Rewind(RewindChange::End { stage: RewindStage::Filling, .. }) => {
@@ -224,6 +237,8 @@ pub(crate) fn propose<'a>(
         };
         let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
         let change = edit.describe(&routing.load().layout);
+        // A rewind to the millisecond before the record must precede the change, and a fence has chosen its time already.
+        let at_ms = if let Edit::Fence(FenceChange::Commit { at_ms, .. }) = &edit { *at_ms } else { at_ms };
         let author = Author { user: user.clone(), address: address.clone(), at_ms, change: change.clone() };
         let proposed = routing.submit(edit.proposal(global, Some(author), at_ms).await).await;
         match &proposed {
@@ -234,7 +249,40 @@ pub(crate) fn propose<'a>(
     })
 }
 
-/// A command in words, without passwords.
+/// Writes a flush to the audit log, and proposes it for the history. `last` is the flush that this node has proposed before.
+pub(crate) async fn note_flush(local: &LocalNode, last: &Mutex<Option<Author>>, author: Author) {
+    let Author { user, address, change, at_ms } = &author;
+    tracing::info!(target: AUDIT, user, address, change, at_ms, result = "asked");
+    if !local.view().layout.has_used(FLUSHES_LEVEL) {
+        return;
+    }
+    {
+        let mut last = last.lock();
+        let is_repeated = |last: &Author| {
+            last.user == *user && last.change == *change && at_ms.abs_diff(last.at_ms) < FLUSH_REPETITION_MS
+        };
+        if last.as_ref().is_some_and(is_repeated) {
+            return;
+        }
+        *last = Some(author.clone());
+    }
+    let routing = Arc::clone(&local.routing);
+    let (proposing, ended) = oneshot::channel::<()>();
+    local.peering.tasks.spawn("record of a flush", async move {
+        match routing.submit(Proposal::Amendment(Amendment::NoteFlush(author))).await {
+            Ok(Applied::Changed { epoch }) => {
+                routing.at_least(epoch, FLUSH_PATIENCE).await;
+            }
+            Ok(_) => {}
+            Err(error) => warn_limited!(%error, "the history lacks a flush; audit.log has it"),
+        }
+        drop(proposing);
+    });
+    // The task goes on after the timeout.
+    let _ = tokio::time::timeout(FLUSH_PATIENCE, ended).await;
+}
+
+/// A command in words, without passwords. [`Author::replaces_data`] depends on the first ones.
 fn describe(command: &Command, databases: &Databases) -> String {
     match command {
         Command::CreateBucket { name, .. } => format!("create bucket {name}"),
@@ -304,5 +352,12 @@ mod tests {
         let (rules, before) = (Some("on #secret".to_owned()), Some("off".to_owned()));
         let command = Command::SetUser { name: "ada".to_owned(), rules, before, keeper: None };
         assert_eq!(describe(&command, &Databases::default()), "change user ada");
+    }
+
+    #[test]
+    fn deletion_of_a_bucket_replaces_data() {
+        let command = Command::DeleteBucket { name: "jobs".parse().expect("a name") };
+        let change = describe(&command, &Databases::default());
+        assert!(Author { user: String::new(), address: String::new(), at_ms: 0, change }.replaces_data());
     }
 }

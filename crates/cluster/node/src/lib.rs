@@ -14,6 +14,7 @@ mod application;
 mod applications;
 pub mod backup_schedule;
 mod backups;
+mod bucket_figures;
 mod builder;
 mod capabilities;
 mod channels;
@@ -76,6 +77,7 @@ pub use crate::channels::{
     Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
 };
 pub use crate::channels::{LocalChannels, SubscriberCounter};
+pub use bucket_figures::ArchivedLogs;
 pub use builder::StartingNode;
 pub use builder::{Builder, TransportFactory};
 pub use cluster_settings::{
@@ -120,10 +122,12 @@ pub use slipring_requests::{
     add_transaction, begin_sequence, commit_in_batch, duration_bucket, is_busy, lend_commands,
     prefetch_window, submit_commands, take_returned, try_take_returned,
 };
-pub use slipring_requests::{note_resolved, resolved_under};
+pub use slipring_requests::{BucketCounters, ErrorClass, note_resolved, resolved_under};
 pub use slipring_security as security;
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
-pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
+pub use slipring_wire::{
+    BucketFigures, GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner,
+};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice, WaitStatus};
 pub use stops::StopReservation;
 pub use tokens::{AuthorityStatus, TokenStatus};

@@ -18,10 +18,11 @@ use slipring_model::Space;
 use slipring_raft_host::Shards;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_requests::{Copies, LocalNode, Ranges, Requests};
-use slipring_ring::Backups;
+use slipring_ring::{Author, Backups};
 
 use crate::added_metrics::AddedMetrics;
 use crate::application::Application;
+use crate::bucket_figures::{self, ArchivedLogs, Sources};
 use crate::cluster_settings::EffectiveSettings;
 use crate::liveness::Silences;
 use crate::move_progress::MoveTracker;
@@ -51,6 +52,9 @@ pub(crate) struct Running {
     /// The reason why an application keeps an overdue member. Only the leader of the layout group asks them.
     pub(crate) objection: Mutex<Option<String>>,
     pub(crate) move_tracker: MoveTracker,
+    pub(crate) archived_logs: Mutex<Option<ArchivedLogs>>,
+    /// The last flush that this node has proposed for the history.
+    pub(crate) last_flush: Mutex<Option<Author>>,
     /// The reason why the stores of the former node stay.
     pub(crate) former_alert: Mutex<Option<String>>,
     /// Whether the data directory is a copy, and the whole cluster may be one.
@@ -173,6 +177,12 @@ impl Running {
         self.requests.in_flight() + self.shards.in_flight()
     }
 
+    /// This node's part of the figures of each bucket.
+    pub(crate) fn measure_buckets(&self) -> Vec<bucket_figures::Measured> {
+        let archived_logs = self.archived_logs.lock().clone();
+        Sources { local: &self.local, shards: &self.shards, archived_logs }.measure()
+    }
+
     /// Updates the counters of logins, quotas and channels.
     fn count_clients(&self) {
         let set = |name, help, count| self.added_metrics.set_counter(name, help, count);
@@ -250,6 +260,7 @@ impl Running {
         self.count_clients();
         self.measure_backups(view.layout.backups());
         self.added_metrics.write(&mut text);
+        bucket_figures::write_metrics(self.measure_buckets(), &mut text);
         encode(&mut text, &self.metrics.registry).expect("writing to a string does not fail");
         text
     }

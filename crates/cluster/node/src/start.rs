@@ -348,6 +348,7 @@ fn run(
         traces,
         expired_keys: Default::default(),
         evicted_keys: Default::default(),
+        bucket_counters: Default::default(),
     };
     registry.register("expired_keys", "Values dropped because they had expired", local.expired_keys.clone());
     registry.register(
@@ -372,6 +373,8 @@ fn run(
         services,
         bootstrap: Arc::clone(&starting.bootstrap),
         silences: parking_lot::Mutex::default(),
+        archived_logs: Default::default(),
+        last_flush: Default::default(),
         objection: parking_lot::Mutex::default(),
         move_tracker: MoveTracker::default(),
         cluster_settings,

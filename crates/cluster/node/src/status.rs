@@ -13,8 +13,9 @@ use slipring_repair::Wholeness;
 use slipring_replica::View;
 use slipring_ring::{Addresses, Layout, NodeState};
 use slipring_tasks::Boxed;
-use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus};
+use slipring_wire::{BucketFigures, GroupPlace, OwnLoad, OwnShard, OwnStatus};
 
+use crate::bucket_figures;
 use crate::cluster_settings::disagreements;
 use crate::move_progress::MoveProgress;
 use crate::running::{Departure, Running, VERSION};
@@ -145,6 +146,9 @@ pub struct BucketStatus {
     pub copies: u8,
     /// The number of copies that it asks for in a cluster of this size.
     pub wanted_copies: usize,
+    /// Its size and its use, over the nodes that have answered. Null while a node of an earlier release runs.
+    #[serde(default)]
+    pub figures: Option<BucketFigures>,
     /// The shards of a strong bucket.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardStatus>,
@@ -208,7 +212,23 @@ fn alerts_of(reports: &[Option<OwnStatus>]) -> Vec<String> {
     alerts
 }
 
-fn buckets_of(view: &View, reports: &ShardReports<'_>) -> Vec<BucketStatus> {
+/// The alerts for buckets that are nearly full, one for each limit.
+fn full_buckets(buckets: &[BucketStatus]) -> Vec<String> {
+    let mut alerts = Vec::new();
+    let mut limits = Vec::new();
+    for BucketStatus { name, policy, figures, .. } in buckets {
+        let limit = policy.size_limit();
+        if let Some(figures) = figures
+            && !limits.iter().any(|earlier| limit.is_shared_with(*earlier))
+        {
+            alerts.extend(bucket_figures::full_alert(name, limit, figures));
+            limits.push(limit);
+        }
+    }
+    alerts
+}
+
+fn buckets_of(view: &View, members: &[Option<OwnStatus>], reports: &ShardReports<'_>) -> Vec<BucketStatus> {
     let mut buckets = Vec::new();
     for (&id, entry) in view.layout.visible_buckets() {
         let Some(bucket) = view.bucket(id) else { continue };
@@ -219,6 +239,7 @@ fn buckets_of(view: &View, reports: &ShardReports<'_>) -> Vec<BucketStatus> {
             policy: entry.policy.clone(),
             copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
             wanted_copies: view.layout.wanted_copies(&entry.policy),
+            figures: bucket_figures::total(id, members),
             strong: reports.strong_bucket(&view.layout, id, &shards),
             shards,
         });
@@ -246,10 +267,11 @@ impl Running {
             let told = view.layout.nodes().keys().copied().zip(&reports).collect();
             let wholeness =
                 Wholeness::judged_by(Some(local.me), &decision.voters, &view.layout, &told, &group);
-            let mut buckets = buckets_of(&view, &ShardReports::of(&told));
+            let mut buckets = buckets_of(&view, &reports, &ShardReports::of(&told));
             add_held_splits(&self.shards, &view.layout, &mut buckets).await;
             let mut alerts = alerts_of(&reports);
             alerts.extend(disagreements(told.iter().filter_map(|(node, own)| Some((*node, own.as_ref()?)))));
+            alerts.extend(full_buckets(&buckets));
             let waits = decision
                 .waits
                 .iter()
@@ -268,7 +290,8 @@ impl Running {
                 is_connected: peering.is_reachable(*id),
                 seen: peering.gossip.member(*id, now),
                 clock_ahead_ms: clocks.ahead_ms.get(id).copied(),
-                own,
+                // The buckets have the sums of these parts.
+                own: own.map(|own| OwnStatus { buckets: BTreeMap::new(), ..own }),
             });
             Status {
                 cluster: view.layout.cluster(),
@@ -427,6 +450,7 @@ impl Running {
             settings: self.cluster_settings.unstored(&view.layout),
             is_copy: self.is_unconfirmed_copy.load(Ordering::Acquire),
             may_lack_writes: local.peering.starts.may_lack_writes(),
+            buckets: self.measure_buckets().into_iter().map(|bucket| (bucket.id.0, bucket.figures)).collect(),
         }
     }
 

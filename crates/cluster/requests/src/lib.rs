@@ -64,6 +64,7 @@ pub use local_node::arrival::Arrival;
 pub use local_node::routing::Routing;
 pub use local_node::{LocalNode, Timeouts};
 pub use metrics::RequestMetrics;
+pub use metrics::buckets::{BucketCounters, CountersByBucket, ErrorClass};
 pub use metrics::durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
 pub use on_demand::compare::compare_here;
 pub use operation::events::EventSink;

@@ -65,6 +65,8 @@ pub struct LocalNode {
     pub expired_keys: Counter,
     /// The keys that this node has evicted: as a replica of a cache, or as the leader of a shard.
     pub evicted_keys: Counter,
+    /// The commands, errors and evictions of each bucket.
+    pub bucket_counters: crate::metrics::buckets::CountersByBucket,
 }
 
 impl LocalNode {

@@ -1,5 +1,6 @@
 //! The metrics of requests, for Prometheus.
 
+pub(crate) mod buckets;
 pub(crate) mod durations;
 
 use prometheus_client::metrics::counter::Counter;

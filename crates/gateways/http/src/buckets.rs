@@ -6,12 +6,14 @@ use axum::response::{IntoResponse, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slipring_model::{BucketId, BucketName, BucketPolicy};
+use slipring_node::accounts::{Right, check};
 use slipring_node::{BucketLabels, Force, Internals, Node};
 use slipring_ring::{BucketEntry, Changes, Command, Layout, Spread};
 
 use super::failure::Failure;
 use super::json::JsonBody;
 use super::layout::{Progress, progress};
+use super::measured::note_bucket;
 use super::policy::{self, Splitting};
 use super::write_scope;
 
@@ -207,6 +209,7 @@ pub(super) async fn change(
     let modification: Modification = serde_json::from_slice(&body).map_err(|error| {
         Failure::invalid(format!("the body must describe a change of the bucket: {error}"))
     })?;
+    let name = name_of_database(&node, &name).await?.unwrap_or(name);
     let layout = node.layout();
     let (bucket, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
     let Modification { epoch, force: is_forced, policy: mut fields } = modification;
@@ -268,6 +271,20 @@ pub(super) async fn change(
         ));
     }
     changed(&node, &name)
+}
+
+/// The name of a bucket, if `word` is its database number and the name of no other. Creates the bucket of a reserved database.
+async fn name_of_database(node: &Node, word: &str) -> Result<Option<String>, Failure> {
+    let Some(number) = word.parse::<u32>().ok().filter(|_| node.bucket_named(word).is_none()) else {
+        return Ok(None);
+    };
+    if number < node.layout().databases().count() {
+        check(Right::Manage, None, &[], &[])?;
+        BucketLabels(node).open(number).await?;
+    }
+    let layout = node.layout();
+    let entry = layout.bucket_of_database(number).and_then(|bucket| layout.buckets().get(&bucket));
+    Ok(entry.map(|entry| entry.name.to_string()))
 }
 
 fn changed(node: &Node, name: &str) -> Result<Json<ChangedBucket>, Failure> {
@@ -347,13 +364,17 @@ pub(super) async fn delete(
 /// If there is none, or if the request writes, and its connection may not write to this bucket.
 pub fn bucket_of(node: &Node, name: &str) -> Result<BucketId, Failure> {
     let bucket = node.bucket_named(name).ok_or_else(|| no_such(name))?;
+    note_bucket(bucket);
     if write_scope::excludes(node, bucket) { Err(Failure::invalid(write_scope::REFUSAL)) } else { Ok(bucket) }
 }
 
 pub(super) fn no_such(name: &str) -> Failure {
-    Failure::not_found(format!(
-        "there is no bucket \"{name}\"; create it with POST /v1/buckets or `slipring bucket create`"
-    ))
+    let advice = if name.parse::<u32>().is_ok() {
+        "if that is the number of a database, use its name, which `slipring bucket list` shows"
+    } else {
+        "create it with POST /v1/buckets or `slipring bucket create`"
+    };
+    Failure::not_found(format!("there is no bucket \"{name}\"; {advice}"))
 }
 
 /// Refuses another consistency or number of shards. The check of the whole policy would blame other fields for it.

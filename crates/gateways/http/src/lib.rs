@@ -61,7 +61,7 @@ pub use handler::{ErasedHandler, erased};
 pub use hosts::{Foreign, HostName, Hosts, Origin};
 pub use json::{JsonBody, RawBody, parse_json};
 pub use key_path::{KeyEncoding, KeyPath};
-pub use measured::MayWait;
+pub use measured::{MayWait, note_bucket};
 pub use parameters::Parameters;
 pub use port::{serve, serve_with_local};
 pub use release::{PROTOCOL_HEADER, PROTOCOL_VERSIONS, shares_protocol};

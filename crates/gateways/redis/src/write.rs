@@ -1,8 +1,10 @@
 //! A connection's replies, and their statistics.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use slipring_formats::resp::Sink;
+use slipring_node::{BucketCounters, ErrorClass};
 
 /// The first words of the errors that the log shows. Other errors are mistakes in commands, and may quote their arguments.
 pub(crate) const REFUSALS: [&str; 9] = [
@@ -44,6 +46,21 @@ pub(crate) struct Counts {
     /// Received and sent bytes.
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
+    /// The counters of the selected database, which get each error at once.
+    pub(crate) database: Option<Arc<BucketCounters>>,
+}
+
+/// The class of an error reply, by its first word.
+fn class_of(word: &[u8]) -> ErrorClass {
+    match word {
+        b"OOM" => ErrorClass::Oom,
+        b"NOREPLICAS" | b"BUSY" => ErrorClass::Unavailable,
+        b"OVERLOADED" => ErrorClass::Overloaded,
+        b"UNKNOWN" => ErrorClass::Unknown,
+        b"CORRUPT" | b"INTERNAL" => ErrorClass::Internal,
+        b"NOAUTH" | b"NOPERM" | b"WRONGPASS" => ErrorClass::Denied,
+        _ => ErrorClass::Other,
+    }
 }
 
 impl Writer {
@@ -150,6 +167,9 @@ impl Counts {
     pub(crate) fn add_error(&mut self, text: &[u8]) {
         self.error_count += 1;
         let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
+        if let Some(database) = &self.database {
+            database.add_error(class_of(word));
+        }
         match self.errors.get_mut(&*String::from_utf8_lossy(word)) {
             Some(count) => *count += 1,
             None => {

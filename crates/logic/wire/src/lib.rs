@@ -41,5 +41,5 @@ pub use request::{
 pub use sorted::{
     BatchRequest, BulkRequest, CopyRequest, MemberRequest, NewcomerRequest, RangeRequest, Sorted,
 };
-pub use status::{GroupPlace, OwnLag, OwnLoad, OwnShard, OwnStatus, ShardLoad};
+pub use status::{BucketFigures, GroupPlace, OwnLag, OwnLoad, OwnShard, OwnStatus, ShardLoad};
 pub use usage::{HotKey, LargeKey, MeasureKeys, MeasuredKeys, SampleKeys, most_used};

@@ -96,6 +96,48 @@ pub struct OwnStatus {
     /// Whether its data directory is a copy, and it has not caught up with all other replicas since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_lack_writes: bool,
+    /// Its part of the figures of each bucket, by the bucket's id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub buckets: BTreeMap<u32, BucketFigures>,
+}
+
+/// The size and the use of a bucket. Each node reports a part, and [`BucketFigures::add`] joins them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BucketFigures {
+    /// Its keys, including expired ones until their removal.
+    pub keys: u64,
+    /// The bytes of one copy of its keys and records. Only a strong bucket counts them.
+    pub bytes: Option<u64>,
+    /// The bytes that count against its `max_bytes`: with the buckets that share the limit, or of a cache on its fullest node.
+    pub limit_used_bytes: Option<u64>,
+    /// The reads and writes since the starts of the nodes, by their duration as in [`OwnLoad::reads`]. Empty without any.
+    pub commands: Vec<u64>,
+    /// The errors that clients have received since then, by kind.
+    pub errors: BTreeMap<String, u64>,
+    /// The keys that were evicted since then. A cache counts each copy.
+    pub evicted_keys: u64,
+    /// The age of the last moment that can be restored, in milliseconds. Null without a backup.
+    pub restorable_age_ms: Option<u64>,
+}
+
+impl BucketFigures {
+    /// Adds the part of another node.
+    pub fn add(&mut self, part: &Self) {
+        self.keys += part.keys;
+        self.bytes = self.bytes.into_iter().chain(part.bytes).reduce(u64::saturating_add);
+        self.limit_used_bytes = self.limit_used_bytes.max(part.limit_used_bytes);
+        self.commands.resize(self.commands.len().max(part.commands.len()), 0);
+        for (sum, count) in self.commands.iter_mut().zip(&part.commands) {
+            *sum += count;
+        }
+        for (kind, count) in &part.errors {
+            *self.errors.entry(kind.clone()).or_default() += count;
+        }
+        self.evicted_keys += part.evicted_keys;
+        // Only the node that archives the logs knows how far they reach.
+        self.restorable_age_ms = self.restorable_age_ms.into_iter().chain(part.restorable_age_ms).min();
+    }
 }
 
 /// The requests of one node's clients since its start. Two reports give rates and latencies.

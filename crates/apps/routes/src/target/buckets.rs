@@ -1,6 +1,6 @@
 //! The bucket that a client of a port names for a lock or a queue.
 
-use slipring_http::{Failure, grpc};
+use slipring_http::{Failure, grpc, note_bucket};
 use slipring_model::BucketId;
 use slipring_node::{Internals, Node};
 use slipring_service::Service;
@@ -12,6 +12,7 @@ pub(crate) async fn http_bucket<S: Service>(node: &Node, name: Option<&str>) -> 
     Internals::of(node)
         .bucket_for(S::NAME, name)
         .await?
+        .inspect(|bucket| note_bucket(*bucket))
         .map_or_else(|| slipring_http::bucket_of(node, name), Ok)
 }
 
@@ -22,5 +23,6 @@ pub(crate) async fn grpc_bucket<S: Service>(node: &Node, name: &str) -> Result<B
         .bucket_for(S::NAME, name)
         .await
         .map_err(grpc::failed)?
+        .inspect(|bucket| note_bucket(*bucket))
         .map_or_else(|| grpc::bucket_of(node, name), Ok)
 }

@@ -1,17 +1,20 @@
 //! Requests of gateways on buckets, and the facts about a bucket by which a gateway chooses their path.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use slipring_accounts::{Right, check};
 use slipring_model::bucket::{Durability, ReadMode, SizeLimit};
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Position};
 use slipring_replica::KeyTotals;
-use slipring_requests::{CallOptions, Region, ShardLeaders};
-use slipring_ring::{Amendment, Applied, Proposal};
+use slipring_requests::{BucketCounters, CallOptions, Region, ShardLeaders};
+use slipring_ring::{Amendment, Applied, Author, Proposal};
 use slipring_service::{Access, Footprint, Service};
 use slipring_tasks::Boxed;
 
 use super::Internals;
-use crate::history::Edit;
+use crate::bucket_figures::ArchivedLogs;
+use crate::history::{self, Edit};
 
 impl<'n> Internals<'n> {
     /// The policy for a request that creates a bucket. `with_fields` applies the fields of the request to a preset, and validates them.
@@ -262,6 +265,23 @@ impl<'n> Internals<'n> {
             }
             self.node.commit_edit(Edit::ShardBytes { bucket, shard_bytes, expected_epoch }).await.map(drop)
         })
+    }
+
+    /// The counters to which a gateway adds the commands and the errors of a bucket.
+    #[must_use]
+    pub fn bucket_counters(self, bucket: BucketId) -> Arc<BucketCounters> {
+        self.node.running.local.bucket_counters.of(bucket)
+    }
+
+    /// Tells the figures of buckets how far the logs reach that this node archives.
+    pub fn report_archived_logs(self, logs: Option<ArchivedLogs>) {
+        *self.node.running.archived_logs.lock() = logs;
+    }
+
+    /// Adds a client's flush to the audit. Its description begins with `flush`, and its time precedes the first deletion.
+    pub fn note_flush(self, author: Author) -> Boxed<'n, ()> {
+        let running = &self.node.running;
+        Boxed::new(history::note_flush(&running.local, &running.last_flush, author))
     }
 
     /// The number of expired values that this node has removed since its start.

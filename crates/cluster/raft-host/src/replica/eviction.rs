@@ -191,6 +191,7 @@ pub(super) fn publish(ctx: &ReplicaContext<'_>, evicted: Vec<Bytes>) {
         return;
     }
     ctx.local.evicted_keys.inc_by(evicted.len() as u64);
+    ctx.local.bucket_counters.of(ctx.bucket.id).add_evicted(evicted.len() as u64);
     let selected = ctx.view.layout.key_events();
     let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
     for name in evicted.iter().filter(|_| selected.has(EventClass::Evicted)) {

@@ -45,8 +45,9 @@ const GROUPS: [(RequestGroup, &str); 3] =
 #[derive(Clone, Debug, Default)]
 pub struct Durations(Arc<[[Histogram; GROUPS.len()]; GATEWAYS.len()]>);
 
+/// Requests by their duration.
 #[derive(Debug, Default)]
-struct Histogram {
+pub(super) struct Histogram {
     nanos: AtomicU64,
     buckets: [AtomicU64; DURATION_BUCKETS],
 }
@@ -91,16 +92,25 @@ impl Durations {
         (count, nanos): (u64, u64),
     ) {
         let histogram = self.0.get(gateway as usize).and_then(|groups| groups.get(group as usize));
-        let Some(histogram) = histogram else { return };
-        histogram.nanos.fetch_add(nanos, Relaxed);
-        if let Some(bucket) = histogram.buckets.get(bucket) {
-            bucket.fetch_add(count, Relaxed);
+        if let Some(histogram) = histogram {
+            histogram.add(bucket, count, nanos);
         }
     }
 }
 
 impl Histogram {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+    pub(super) fn add(&self, bucket: usize, count: u64, nanos: u64) {
+        self.nanos.fetch_add(nanos, Relaxed);
+        if let Some(bucket) = self.buckets.get(bucket) {
+            bucket.fetch_add(count, Relaxed);
+        }
+    }
+
+    pub(super) fn counts(&self) -> Vec<u64> {
+        self.buckets.iter().map(|count| count.load(Relaxed)).collect()
+    }
+
+    pub(super) fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         let count = |(power, count): (usize, &AtomicU64)| {
             let limit =
                 if power + 1 == DURATION_BUCKETS { f64::INFINITY } else { (1_u64 << power) as f64 / 1e6 };

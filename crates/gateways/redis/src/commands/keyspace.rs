@@ -1,10 +1,15 @@
 //! Commands that scan all keys of a bucket: to count, list, find or delete them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, Parts, Pattern, Position, limits, planted};
 use slipring_node::{Internals, Region};
+use slipring_ring::Author;
+use slipring_tasks::Boxed;
+use tokio::time::Instant;
 
 use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, argument, word};
@@ -86,12 +91,33 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
             return;
         }
         let buckets = if takes_all { buckets_of_flushall(session) } else { vec![session.bucket] };
+        // A rewind to the millisecond before the record must keep the client's last write, although times are rounded.
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        // The record precedes the deletions, so a node that dies during them leaves it behind.
+        note_flush(session, takes_all, Instant::now()).await;
         // This comes first, so that only keys that a client reads during the flush get a message of their own.
         session.server.tracking.announce_flush();
         match clear_buckets(session, buckets, Parts::default(), word(command, 1) == "async").await {
             Ok(()) => session.writer.ok(),
             Err(error) => session.writer.error(error_text(&error)),
         }
+    })
+}
+
+/// Adds a flush to the audit. It has deleted nothing before `began`.
+pub(crate) fn note_flush(session: &Session, takes_all: bool, began: Instant) -> Boxed<'_, ()> {
+    let number = session.database.number();
+    let change = match session.node.layout().buckets().get(&session.bucket) {
+        _ if takes_all => "flush all databases".to_owned(),
+        Some(entry) => format!("flush database {number}, bucket {}", entry.name),
+        None => format!("flush database {number}"),
+    };
+    let elapsed_ms = u64::try_from(began.elapsed().as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
+    Internals::of(&session.node).note_flush(Author {
+        user: session.choices.login.name().to_owned(),
+        address: session.registration.client.ends.peer.clone(),
+        at_ms: session.node.wall_ms().saturating_sub(elapsed_ms),
+        change,
     })
 }
 

@@ -212,6 +212,11 @@ impl Task {
 }
 
 impl Details {
+    /// Whether its script has run `FLUSHDB` or `FLUSHALL`.
+    pub(crate) fn flushes(&self) -> bool {
+        self.calls.iter().any(|call| call.name.starts_with(b"flush") && call.count > call.failed)
+    }
+
     /// Whether its script has run `FLUSHALL`, which has so far cleared only the script's own bucket.
     pub(crate) fn flushes_all(&self) -> bool {
         self.calls.iter().any(|call| call.name == "flushall" && call.count > call.failed)

@@ -37,7 +37,7 @@ struct Shared {
 pub struct ActiveClients {
     /// The number of all connections.
     pub connections: usize,
-    /// The fields of `CLIENT LIST` for each selected connection. Long values are cut.
+    /// The fields of `CLIENT LIST` for each selected connection, and `tot-cmds` as in Redis 8. Long values are cut.
     pub fields: Vec<BTreeMap<String, String>>,
 }
 
@@ -103,6 +103,8 @@ pub(crate) struct Activity {
     at_ms: AtomicU64,
     /// The index of the command in the table.
     pub(crate) command: AtomicUsize,
+    /// The number of commands that it has run.
+    pub(crate) commands: AtomicU64,
     /// The number of commands in the transaction, or -1.
     pub(crate) queued: AtomicI64,
     pub(crate) queued_bytes: AtomicUsize,
@@ -211,7 +213,9 @@ impl Clients {
         let describe = |client: &Arc<Client>| {
             let line = client.line(&name_of);
             let fields = line.split_ascii_whitespace().filter_map(|field| field.split_once('='));
+            let commands = client.activity.commands.load(Relaxed).to_string();
             fields
+                .chain([("tot-cmds", commands.as_str())])
                 .map(|(name, value)| (name.to_owned(), value.chars().take(SHORT_NAME_BYTES).collect()))
                 .collect()
         };

@@ -4,11 +4,12 @@
 //! most commands of a pipeline touch no shared counter.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_node::{DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
+use slipring_node::{BucketCounters, DURATION_BUCKETS, Durations, Gateway, RequestGroup, duration_bucket};
 use tokio::time::Instant;
 
 use crate::write::Counts;
@@ -63,6 +64,10 @@ pub(crate) struct Tally {
     bucket: usize,
     calls: u64,
     nanos: u64,
+    /// The counters of the connection's database.
+    database: Option<Arc<BucketCounters>>,
+    /// All calls that the connection has settled.
+    settled_calls: u64,
 }
 
 fn nanos(took: Duration) -> u64 {
@@ -98,8 +103,25 @@ impl Tally {
             }
             let of = (Gateway::Redis, counters.group);
             stats.durations.add_many(of, self.bucket, (self.calls, self.nanos));
+            if let Some(database) = &self.database
+                && counters.group != RequestGroup::Other
+            {
+                database.add_commands(self.bucket, self.calls, self.nanos);
+            }
         }
+        self.settled_calls += self.calls;
         (self.calls, self.nanos) = (0, 0);
+    }
+
+    /// Counts the later commands for another database.
+    pub(crate) fn select(&mut self, stats: &Stats, database: Option<Arc<BucketCounters>>) {
+        self.settle(stats);
+        self.database = database;
+    }
+
+    /// All commands of the connection so far.
+    pub(crate) fn total_calls(&self) -> u64 {
+        self.settled_calls + self.calls
     }
 }
 
@@ -153,9 +175,10 @@ impl Stats {
         }
         if !counts.errors.is_empty() {
             let mut errors = self.errors.lock();
-            for (word, count) in std::mem::take(counts).errors {
+            for (word, count) in std::mem::take(&mut counts.errors) {
                 *errors.entry(word).or_default() += count;
             }
+            counts.refusals.clear();
         }
         counts.expires_at = None;
         counts.error_count = 0;
@@ -238,6 +261,21 @@ impl Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_and_writes_count_for_the_database_of_their_time() {
+        let stats = Stats::new([RequestGroup::Write, RequestGroup::Other].into_iter(), Durations::default());
+        let databases: [Arc<BucketCounters>; 2] = Default::default();
+        let mut tally = Tally::default();
+        for (database, calls) in databases.iter().zip([3, 5]) {
+            tally.select(&stats, Some(Arc::clone(database)));
+            tally.add(&stats, 1, (1, Duration::ZERO));
+            tally.add(&stats, 0, (calls, Duration::ZERO));
+        }
+        assert_eq!(tally.total_calls(), 10);
+        tally.settle(&stats);
+        assert_eq!(databases.map(|database| database.commands().iter().sum::<u64>()), [3, 5]);
+    }
 
     #[test]
     fn summary_includes_all_settled_tallies() {

@@ -271,6 +271,7 @@ impl Session {
         // Requests for a deleted bucket fail with that reason.
         let deleted = Some(self.bucket).filter(|bucket| layout.was_deleted(*bucket));
         self.bucket = found.or(deleted).unwrap_or(NO_BUCKET);
+        self.count_for_bucket();
         self.rules = BucketRules::of(&self.node, self.bucket, self.view);
         if let Some(bucket) = found.filter(|_| self.pushes.tracking.is_some_and(|mode| mode.is_broadcast)) {
             self.broadcast_changes_of(bucket);

@@ -13,11 +13,13 @@ use bytes::Bytes;
 use slipring_formats::resp::decimal;
 use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::{Internals, Transaction, commit_in_batch};
+use tokio::time::Instant;
 
 use super::pipeline::{PendingReply, Source};
 use super::spread::Spread;
 use super::watch::Watched;
 use super::{Session, View};
+use crate::commands::keyspace::note_flush;
 use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
 use crate::reply::error_text;
@@ -258,6 +260,7 @@ impl Session {
     ) -> Result<(), Error> {
         let steps = commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(step, _)| step);
         let flushes = steps.clone().any(|step| step.spec.name == "flushdb");
+        let flush_began = flushes.then(Instant::now);
         self.begin_collecting_steps(steps);
         for (mut command, is_step) in commands.into_iter().zip(are_steps) {
             if is_step {
@@ -269,10 +272,16 @@ impl Session {
             }
         }
         let transaction = self.end_collecting_steps(watched);
-        match Internals::of(&self.node).traces().begin_request(None, || "exec".to_owned()) {
-            None => transaction.commit().await?,
-            Some(span) => span.within(async { transaction.commit().await }).await?,
+        let committed = match Internals::of(&self.node).traces().begin_request(None, || "exec".to_owned()) {
+            None => transaction.commit().await,
+            Some(span) => span.within(async { transaction.commit().await }).await,
+        };
+        if let Some(began) = flush_began
+            && committed.as_ref().err().is_none_or(|error| error.kind == ErrorKind::OutcomeUnknown)
+        {
+            note_flush(self, false, began).await;
         }
+        committed?;
         if flushes {
             self.server.tracking.announce_flush();
         }

@@ -9,13 +9,14 @@ use slipring_node::{Call, Internals, WakeUp};
 use slipring_service::keyspace::Reach;
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use super::batches::BatchId;
 use super::pipeline::Source;
 use super::pushes::ScriptTrace;
 use super::rules::{KeyGroup, Place};
 use super::{SMALL_BYTES, Session, copy, login};
-use crate::commands::keyspace::{buckets_of_flushall, clear_buckets};
+use crate::commands::keyspace::{buckets_of_flushall, clear_buckets, note_flush};
 use crate::executor;
 use crate::executor::batch::{Batch, CallKind};
 use crate::executor::message::Task;
@@ -211,8 +212,18 @@ impl Session {
         Ok(())
     }
 
-    /// Clears the other buckets if a script has run `FLUSHALL`, and then writes the reply.
-    pub(super) async fn finish_response(&mut self, mut result: Result<Response, Error>, is_write: bool) {
+    /// Notes the flush of a script, clears the other buckets after its `FLUSHALL`, and then writes the reply.
+    pub(super) async fn finish_response(
+        &mut self,
+        mut result: Result<Response, Error>,
+        is_write: bool,
+        began: Instant,
+    ) {
+        if let Ok(response) = &result
+            && response.details.flushes()
+        {
+            note_flush(self, response.details.flushes_all(), began).await;
+        }
         if let Ok(response) = &mut result
             && response.details.flushes_all()
         {

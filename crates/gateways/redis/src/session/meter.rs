@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_node::OpenSpan;
+use slipring_node::{Internals, OpenSpan};
 use tokio::time::Instant;
 
 use super::Session;
+use super::database::NO_BUCKET;
 use crate::reader::Parsed;
 use crate::server::stats::Tally;
 use crate::spec::Spec;
@@ -158,6 +159,14 @@ impl Session {
         self.server.log_if_slow((spec, words), took, &self.registration.client, || self.node.wall_ms());
     }
 
+    /// Counts the later commands and errors for the bucket that the session has now.
+    pub(super) fn count_for_bucket(&mut self) {
+        let counters =
+            (self.bucket != NO_BUCKET).then(|| Internals::of(&self.node).bucket_counters(self.bucket));
+        self.writer.counts.database.clone_from(&counters);
+        self.meter.tally.select(&self.server.stats, counters);
+    }
+
     /// Adds all counts to the statistics of the server.
     pub(crate) fn publish_counts(&mut self) {
         self.meter.tally.settle(&self.server.stats);
@@ -174,6 +183,7 @@ impl Session {
         client.touch(self.meter.last, command.id);
         let activity = &client.activity;
         let queued = self.transaction.queued().map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
+        activity.commands.store(self.meter.tally.total_calls(), Relaxed);
         activity.queued.store(queued, Relaxed);
         activity.queued_bytes.store(self.transaction.bytes(), Relaxed);
         activity.input_bytes.store(self.memory.input_bytes, Relaxed);

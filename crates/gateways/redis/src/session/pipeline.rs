@@ -385,7 +385,7 @@ impl Session {
             let mut rest = None;
             if !self.try_write(&mut reply.source, reply.spec, reply.fate, reply.is_hidden) {
                 let is_exec = matches!(reply.source, Source::Exec { .. });
-                rest = self.wait_and_write(reply.source, reply.spec, words).await;
+                rest = self.wait_and_write(reply.source, reply.spec, words, reply.began).await;
                 if is_exec {
                     self.measure_pending_exec(reply.spec, reply.began);
                 }
@@ -443,8 +443,7 @@ impl Session {
             &mut Source::Batch { id, is_write, .. } => match self.try_next_of_batch(id) {
                 NextReply::Written => {}
                 NextReply::Missing => return false,
-                NextReply::Taken(result) if matches!(&*result, Ok(response) if response.details.flushes_all()) =>
-                {
+                NextReply::Taken(result) if matches!(&*result, Ok(response) if response.details.flushes()) => {
                     *source = Source::Taken { result, is_write };
                     return false;
                 }
@@ -471,6 +470,7 @@ impl Session {
         source: Source,
         spec: &'static Spec,
         words: &[Bytes],
+        began: Instant,
     ) -> Option<Source> {
         match source {
             Source::Written { .. } | Source::Publication { .. } => unreachable!("this reply needs no wait"),
@@ -507,10 +507,10 @@ impl Session {
                 match self.try_next_of_batch(id) {
                     NextReply::Written => break,
                     NextReply::Missing => {}
-                    NextReply::Taken(result) => break self.finish_response(*result, is_write).await,
+                    NextReply::Taken(result) => break self.finish_response(*result, is_write, began).await,
                 }
             },
-            Source::Taken { result, is_write } => self.finish_response(*result, is_write).await,
+            Source::Taken { result, is_write } => self.finish_response(*result, is_write, began).await,
             Source::Receivers { count, bytes } => {
                 let count = count.await;
                 self.pipeline.release(bytes);

@@ -214,6 +214,8 @@ pub enum Amendment {
     ResumePurge(NodeId),
     /// Defers the moves that would cost a quorum while these nodes do not answer, and resumes the others.
     DeferMoves(BTreeSet<NodeId>),
+    /// Adds a flush to the history, and changes nothing else.
+    NoteFlush(Author),
 }
 
 impl Proposal {
@@ -229,7 +231,8 @@ impl Proposal {
                 Amendment::StoreSettings { .. }
                 | Amendment::GiveUp(_)
                 | Amendment::ResumePurge(_)
-                | Amendment::DeferMoves(_),
+                | Amendment::DeferMoves(_)
+                | Amendment::NoteFlush(_),
             ) => SETTINGS_LEVEL,
             Self::Amendment(Amendment::Timed { proposal, .. }) => proposal.level().max(LEVEL_14),
             Self::Amendment(
@@ -430,6 +433,12 @@ impl Layout {
             Amendment::GiveUp(decision) => return self.give_up(index, decision),
             Amendment::ResumePurge(node) => self.resume_purge(*node),
             Amendment::DeferMoves(absent) => return self.defer_moves(index, absent),
+            Amendment::NoteFlush(author) => {
+                return self.change_by(Some(author), |layout| {
+                    layout.epoch += 1;
+                    Ok(Applied::Changed { epoch: layout.epoch })
+                });
+            }
             Amendment::BecomeClone(cluster) => return Ok(self.become_clone(*cluster)),
             Amendment::ListServices { node, incarnation, services } => {
                 return self.list_services(index, *node, *incarnation, services);

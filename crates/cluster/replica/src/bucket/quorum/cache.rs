@@ -12,6 +12,11 @@ impl QuorumReplica {
         self.hooks.evictor.as_ref().map_or(0, |evictor| evictor.evicted())
     }
 
+    /// The bytes that count against the limit of a cache. `None` for another bucket.
+    pub fn cached_bytes(&self) -> Option<u64> {
+        Some(self.hooks.evictor.as_ref()?.bytes())
+    }
+
     /// The number of keys that were evicted since the last call.
     pub fn take_evicted(&self) -> u64 {
         self.hooks.evictor.as_ref().map_or(0, |evictor| evictor.take_evicted())

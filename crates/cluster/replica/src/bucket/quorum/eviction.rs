@@ -220,7 +220,7 @@ impl Evictor {
     }
 
     /// The sum of the sizes of all keys.
-    fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.read().bytes()).sum()
     }
 

@@ -198,6 +198,11 @@ impl RecordStore {
         parts.iter().map(|part| lock(part).expiries.passed(now_ms, start, end) as u64).sum()
     }
 
+    /// As [`RecordStore::keys_roughly`], in a partition.
+    pub fn live_roughly(&self, partition: PartitionId, bits: u8) -> u64 {
+        self.live.keys(partition, bits)
+    }
+
     /// The number of keys with a value, including those that have expired a moment ago. Waits for no lock.
     pub fn keys_roughly(&self) -> u64 {
         (0..2).map(|half| self.live.keys(PartitionId(half), 1)).sum()

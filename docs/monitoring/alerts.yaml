@@ -49,6 +49,29 @@ groups:
         annotations:
           summary: "the buckets in memory of {{ $labels.instance }} are full"
           description: "Buckets with `on_full = refuse` accept no new data. Delete data, or raise --memory-limit."
+      - alert: SlipringBucketNearlyFull
+        expr: >-
+          max by (job, bucket) (
+          slipring_bucket_limit_used_bytes / (slipring_bucket_limit_bytes > 0) and slipring_bucket_evicts == 0) >= 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the bucket {{ $labels.bucket }} is at {{ $value | humanizePercentage }} of its size limit"
+          description: "At the limit, its writers get OOM. Delete keys, or run `slipring bucket set {{ $labels.bucket }} --set max_bytes=SIZE`."
+      - alert: SlipringBucketFull
+        expr: sum by (job, bucket) (rate(slipring_bucket_errors_total{kind="oom"}[5m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "writers of the bucket {{ $labels.bucket }} get OOM"
+          description: "It can evict nothing. `slipring large-keys` finds keys to delete, and `slipring bucket set` raises max_bytes."
+      - alert: SlipringRequestsRejected
+        # The short range lets the errors of one failover pass.
+        expr: sum by (job, bucket, kind) (rate(slipring_bucket_errors_total{kind=~"unavailable|overloaded|internal"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "clients of the bucket {{ $labels.bucket }} keep getting errors of the kind {{ $labels.kind }}"
+          description: "`slipring status` names nodes that are down or full, `slipring clients` the busiest clients, and the log each reason."
       - alert: SlipringOutcomesUnknown
         expr: rate(slipring_requests_unknown_total[5m]) > 0.1
         for: 10m

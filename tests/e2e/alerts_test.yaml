@@ -9,6 +9,11 @@ tests:
       - {series: 'slipring_gossip_members{instance="b", state="gone"}', values: "1x120"}
       - {series: 'slipring_disk_room{instance="b"}', values: "1x120"}
       - {series: 'slipring_memory_room{instance="b"}', values: "1x120"}
+      - {series: 'slipring_bucket_limit_bytes{instance="b", bucket="jobs"}', values: "100x120"}
+      - {series: 'slipring_bucket_limit_used_bytes{instance="b", bucket="jobs"}', values: "90x120"}
+      - {series: 'slipring_bucket_evicts{instance="b", bucket="jobs"}', values: "0x120"}
+      - {series: 'slipring_bucket_errors_total{instance="b", bucket="jobs", kind="oom"}', values: "0+1x120"}
+      - {series: 'slipring_bucket_errors_total{instance="b", bucket="jobs", kind="unavailable"}', values: "0+1x120"}
       - {series: 'slipring_requests_unknown_total{instance="b"}', values: "0+60x120"}
       - {series: 'slipring_hints_waiting{instance="b"}', values: "3x120"}
       - {series: 'slipring_clock_offset_seconds{instance="b", peer="c"}', values: "-0.7x120"}
@@ -34,6 +39,9 @@ tests:
           - {labels: '{alertname="SlipringMemberGone"}', value: 1}
           - {labels: '{alertname="SlipringDiskScarce"}', value: 1}
           - {labels: '{alertname="SlipringMemoryFull"}', value: 1}
+          - {labels: '{alertname="SlipringBucketNearlyFull"}', value: 1}
+          - {labels: '{alertname="SlipringBucketFull"}', value: 1}
+          - {labels: '{alertname="SlipringRequestsRejected"}', value: 1}
           - {labels: '{alertname="SlipringOutcomesUnknown"}', value: 1}
           - {labels: '{alertname="SlipringRequestsSlow"}', value: 1}
           - {labels: '{alertname="SlipringHintsRemain"}', value: 1}
@@ -56,6 +64,11 @@ tests:
       - {series: 'slipring_gossip_members{instance="a", state="alive"}', values: "3x120"}
       - {series: 'slipring_disk_room{instance="a"}', values: "0x120"}
       - {series: 'slipring_memory_room{instance="a"}', values: "0x120"}
+      - {series: 'slipring_bucket_limit_bytes{instance="a", bucket="pages"}', values: "100x120"}
+      - {series: 'slipring_bucket_limit_used_bytes{instance="a", bucket="pages"}', values: "100x120"}
+      - {series: 'slipring_bucket_evicts{instance="a", bucket="pages"}', values: "1x120"}
+      - {series: 'slipring_bucket_errors_total{instance="a", bucket="pages", kind="other"}', values: "0+9x120"}
+      - {series: 'slipring_bucket_errors_total{instance="a", bucket="pages", kind="unavailable"}', values: "0x117 50x2"}
       - {series: 'slipring_requests_unknown_total{instance="a"}', values: "7x120"}
       - {series: 'slipring_hints_waiting{instance="a"}', values: "0 5 9 0x117"}
       - {series: 'slipring_clock_offset_seconds{instance="a", peer="c"}', values: "0.001x120"}

@@ -236,7 +236,7 @@ def test_lack_of_room_fires_its_alerts(tmp_path):
 
         wait_until("the memory is full", is_refused)
         history.read(13, is_refused)
-        history.check("MemoryFull")
+        history.check("MemoryFull", "RequestsRejected")
         config.write_text('disk_reserve = "1000000GiB"\n')
         hang_up(node)
         history.read(3, is_refused)

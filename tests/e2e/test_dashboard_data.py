@@ -367,6 +367,21 @@ def test_blobs_of_three_nodes_lack_no_copy(nodes, page):
     assert (copies["blobs"], copies["five"]) == ("3", "3 of 5")
 
 
+def test_bucket_shows_its_size_its_limit_and_its_errors(nodes, page):
+    create(nodes, "limited", "--preset", "strong", "--set", "max_bytes=1MiB")
+    assert http(nodes[1], "PUT", "/v1/kv/limited/large", data=b"x" * 1_000_000)[0] < 300
+    assert http(nodes[1], "PUT", "/v1/kv/limited/larger", data=b"x" * (2 << 20))[0] == 503
+    page.open(nodes[0], "buckets")
+    page.wait_for('Bucket "limited" is at 95 %', "#banner")
+
+    def row():
+        return next((row for row in page.rows("Size and use") if row[0] == "limited"), [""] * 8)
+
+    wait_until("it has a rate", lambda: row()[3].endswith("/s"))
+    assert row()[2].endswith("% of 1 MiB") and row()[5:] == ["1 oom", "0", "no backup"]
+    assert http(nodes[0], "DELETE", "/v1/buckets/limited")[0] == 204
+
+
 def test_new_page_has_the_load_and_the_events_from_before_it(page):
     with contextlib.closing(Cluster(3, LOCAL)) as cluster:
         own, _, killed = cluster.nodes

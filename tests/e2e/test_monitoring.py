@@ -9,7 +9,7 @@ import urllib.request
 
 import pytest
 import redis
-from conftest import ROOT, free_port, http, wait_until
+from conftest import ROOT, free_port, http, slipring, wait_until
 
 FOLDER = ROOT / "docs" / "monitoring"
 CONFIG = """
@@ -48,7 +48,8 @@ def prometheus(cluster, tmp_path_factory):
 
 
 @pytest.mark.feature_21
-def test_every_panel_shows_values(cluster, prometheus):
+def test_every_panel_shows_values(cluster, prometheus, tmp_path):
+    slipring("backup", "create", tmp_path, node=cluster.nodes[0])
     dashboard = json.loads((FOLDER / "grafana.json").read_text())
     panels = {panel["title"]: panel["targets"] for panel in dashboard["panels"]}
     queries = {(title, target["expr"]) for title, targets in panels.items() for target in targets}

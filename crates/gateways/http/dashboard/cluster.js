@@ -17,9 +17,11 @@ import { sentence } from "./format.js";
  *   commands_per_second?: number }} Shard
  * @typedef {{ service: string, replicas: number | string, read_acks: number | null, write_acks: number | null, engine: string,
  *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string,
- *   quorum?: string }} Policy
+ *   quorum?: string, max_bytes?: number | null }} Policy
+ * @typedef {{ keys: number, bytes: number | null, limit_used_bytes: number | null, commands: number[],
+ *   errors: Record<string, number>, evicted_keys: number, restorable_age_ms: number | null }} Figures
  * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[],
- *   reads?: string, spanning_share?: number | null, needs_more_shards?: boolean }} Bucket
+ *   reads?: string, spanning_share?: number | null, needs_more_shards?: boolean, figures?: Figures | null }} Bucket
  * @typedef {{ reason: string, remedy: string | null }} Wait
  * @typedef {{ bytes_left: number | null, bytes_per_second: number | null, seconds_left: number | null }} MoveProgress
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],

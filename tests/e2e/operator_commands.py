@@ -38,7 +38,8 @@ EXEMPT = {
         completions, config, conflicts list, conflicts show, credits balances, explain, federation status, get, health,
         history, layout plan, layout show, layout watch, log checkpoint, log get, log key, log list, log prove,
         log verify, man, names get, names inspect, names list, queue stats, status, token list, top,
-        upgrade status, user keys, user list, user tokens, watch"""
+        clients, hot-keys, large-keys, slow-log, upgrade status, user export, user keys, user list, user tokens,
+        watch"""
     ),
     "It is a client's request, and changes only the key, blob, queue or entry that it names.": tool(
         """blob delete, blob put, conflicts restore, credits transfer, del, limit, lock, log append, names put, put,
@@ -75,8 +76,9 @@ EXEMPT = {
     ),
     "It changes users, connections or their settings, and no data.": redis(
         """ACL DELUSER, ACL SETUSER, CLIENT KILL, CLIENT NO-EVICT, CLIENT PAUSE, CLIENT UNBLOCK, CLIENT UNPAUSE,
-        CONFIG SET, DEBUG"""
+        DEBUG"""
     ),
+    "It changes settings, or a size limit as `slipring bucket set` does, which has a rule.": redis("CONFIG SET"),
     "A node rejects it, or does nothing.": redis(
         """ACL LOAD, ACL SAVE, CLUSTER ADDSLOTS, CLUSTER ADDSLOTSRANGE, CLUSTER BUMPEPOCH, CLUSTER DELSLOTS,
         CLUSTER DELSLOTSRANGE, CLUSTER FAILOVER, CLUSTER FLUSHSLOTS, CLUSTER FORGET, CLUSTER MEET, CLUSTER REPLICATE,

@@ -79,7 +79,7 @@ def test_status_shows_leader_lag_and_size(strong, remote, sharded):
     assert (described.revision, len(described.replicas)) == (revision, 3) and described.bytes > 10_000
     shown = slipring("status", node=node).stdout
     assert re.search(rf"default +0 +{described.leader[:6]}\w* +3 of 3 +0 +{revision} +[\d.]+ KiB", shown), shown
-    assert shown.count(f" {sharded} ") == 4
+    assert shown.count(f" {sharded} ") == 5, "a row for the database, and one for each shard"
     slipring("bucket", "create", "many", "--preset", "strong", "--set", "shards=16", node=node)
     wait_until(
         "many shards share a row",

@@ -70,6 +70,17 @@ def node():
         yield cluster.nodes[0]
 
 
+def test_rewind_returns_to_just_before_a_flush(node, tmp_path):
+    schedule(node, tmp_path)
+    database = client(node)
+    database.pipeline(transaction=False).set("first", 1).set("last", 2).flushall().set("later", 3).execute()
+    (flush,) = backup("rewind", "--list", node=node)["changes"]
+    assert "--list" in refused(rewind(node, "--before", str(flush["epoch"] + 1000), "--yes"))
+    done(rewind(node, "--before", str(flush["epoch"]), "--bucket", "default", "--yes"))
+    assert sorted(database.keys()) == [b"first", b"last"]
+    assert backup("rewind", "--list", node=node)["changes"][-1]["author"]["change"].startswith("rewind default to 20")
+
+
 class Mistake:
     """A strong and a quorum bucket that were overwritten after `moment`, and a target that can hold a rewind."""
 

@@ -114,6 +114,16 @@ enum Command {
     ///
     /// The key q ends the command.
     Top(top::Options),
+    /// Show the slow Redis commands of all nodes, the slowest first.
+    SlowLog(client::SlowLog),
+    /// Show the keys that the clients of all nodes use most, in one second.
+    HotKeys,
+    /// Find the largest keys.
+    ///
+    /// The search reads one copy of every key, as background work.
+    LargeKeys(client::LargeKeys),
+    /// Show the Redis connections of all nodes, the busiest in one second first.
+    Clients(client::Clients),
     /// Print a value, or all its siblings.
     Get {
         #[command(flatten)]
@@ -355,6 +365,7 @@ enum BucketCommand {
     List,
     /// Change the number of copies of a bucket, so that data begins to move, the memory of a cache, or the reads, the size limit or the splitting of a strong bucket.
     Set {
+        /// The name of the bucket, or its database number.
         name: String,
         /// The copies of each key, 1 to 7, or all for a copy on each node. A smaller cluster holds one copy per node.
         #[arg(long, value_name = "COPIES", value_parser = copies::parse, required_unless_present = "policy")]
@@ -464,6 +475,10 @@ fn run(cli: Cli, matches: &ArgMatches, program: Program) -> anyhow::Result<bool>
         Command::Cli(options) => return shell::run(options, (&client, &cli.tls), limit, cli.json),
         Command::Status => client.status()?,
         Command::Top(options) => top::run(&options, node, cli.json)?,
+        Command::SlowLog(options) => options.run(&client)?,
+        Command::HotKeys => client.hot_keys()?,
+        Command::LargeKeys(options) => options.run(&client)?,
+        Command::Clients(options) => options.run(&client)?,
         Command::Get { key } => return client.get(&key),
         Command::Put { key, value, ttl_ms, change } => {
             return client.put(&key, &arguments::value_to_put(value)?, ttl_ms, &change);

@@ -7,9 +7,11 @@ mod cluster;
 mod conflicts;
 mod conversions;
 mod credits;
+mod databases;
 mod explain;
 mod federation;
 mod health;
+mod incident;
 mod lags;
 mod limits;
 mod locks;
@@ -56,6 +58,7 @@ pub(crate) use credits::CreditsCommand;
 pub(crate) use explain::Explaining;
 pub(crate) use federation::FederationCommand;
 pub(crate) use health::Health;
+pub(crate) use incident::{Clients, LargeKeys, SlowLog};
 pub(crate) use limits::Limit;
 pub(crate) use locks::{Locking, run_if_child_of_lock};
 pub(crate) use logs::{History, LogCommand};
@@ -358,6 +361,16 @@ fn few(names: &[String]) -> String {
 /// A part of a JSON value, or null if it is absent.
 fn at<'v>(value: &'v Value, pointer: &str) -> &'v Value {
     value.pointer(pointer).unwrap_or(&Value::Null)
+}
+
+/// The elements of an array in a JSON value.
+fn items<'v>(value: &'v Value, pointer: &str) -> &'v [Value] {
+    at(value, pointer).as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A Unix millisecond in RFC 3339.
+fn plain_time(value: &Value) -> String {
+    value.as_u64().map_or_else(|| plain(value), time)
 }
 
 fn plain(value: &Value) -> String {

@@ -24,6 +24,8 @@ use format::Format;
 pub(crate) use nodes::addresses;
 use nodes::{Nodes, is_queued, name_of};
 
+pub(crate) use format::quoted;
+
 /// The end of the help.
 pub(crate) const EXAMPLES: &str = "\
 Examples:

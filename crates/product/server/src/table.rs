@@ -28,6 +28,15 @@ impl Table {
         Self { optional, ..self }
     }
 
+    /// Leaves columns out, in any terminal. The rows still have their cells.
+    pub(crate) fn omit(&mut self, titles: &[&str]) {
+        for (column, title) in self.cells.column_iter_mut().zip(&self.head) {
+            if titles.contains(&title.as_str()) {
+                column.set_constraint(ColumnConstraint::Hidden);
+            }
+        }
+    }
+
     pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
         let shown = |cell: &str| cell.split('\n').map(visible).collect::<Vec<_>>().join("\n");
         self.cells.add_row(cells.into_iter().map(|cell| shown(cell.as_ref())));
@@ -48,6 +57,7 @@ impl fmt::Display for Table {
             }
             if let Some(column) =
                 self.head.iter().position(|own| own == title).and_then(|at| cells.column_mut(at))
+                && !column.is_hidden()
             {
                 column.set_constraint(ColumnConstraint::Hidden);
                 omitted.push(*title);

@@ -11,7 +11,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Keys", &["cli", "get", "put", "del", "watch", "explain", "conflicts", "history"]),
     ("Applications", &["limit", "lock", "queue", "log", "names", "blob", "credits"]),
     ("Buckets and backups", &["bucket", "backup", "import", "export"]),
-    ("Monitoring", &["status", "top", "health", "ok-to-stop"]),
+    (
+        "Monitoring",
+        &["status", "top", "slow-log", "hot-keys", "large-keys", "clients", "health", "ok-to-stop"],
+    ),
     (
         "Nodes and clusters",
         &[

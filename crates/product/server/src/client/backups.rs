@@ -153,8 +153,8 @@ pub(crate) struct Restoring {
     /// Restore the bucket under this name, beside the living one.
     #[arg(long = "as", value_name = "NAME", requires = "bucket")]
     name: Option<String>,
-    /// Restore strong buckets as they were at this moment: a time such as 2026-12-29T14:30:00+01:00, Unix milliseconds, or "latest"
-    /// for the end of their archived logs.
+    /// Restore strong buckets as they were at this moment: a time such as 2026-12-29T14:30:00+01:00, an age such as 5m, Unix
+    /// milliseconds, or "latest" for the end of their archived logs.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<Moment>,
     /// The cluster whose backups to use, as the list shows it. Needed if the target has several.
@@ -477,8 +477,15 @@ fn moment(text: &str) -> Result<Moment, &'static str> {
     }
     // A shorter number would be seconds, or a year.
     let number = text.parse().ok().filter(|_| text.len() >= 12);
-    let at_ms = number.or_else(|| unix_ms(text));
-    at_ms.map(Moment::At).ok_or("must be a time such as 2026-12-29T14:30:00Z or 2026-12-29T15:30:00+01:00, Unix milliseconds, or latest")
+    let at_ms = number.or_else(|| unix_ms(text)).or_else(|| ago_ms(text));
+    at_ms.map(Moment::At).ok_or("must be a time such as 2026-12-29T14:30:00Z or 2026-12-29T15:30:00+01:00, an age such as 5m, Unix milliseconds, or latest")
+}
+
+/// Reads an age, such as 5m. Returns that Unix millisecond by the clock of this machine.
+fn ago_ms(text: &str) -> Option<u64> {
+    let age = slipring_input::duration::parse(text).ok()?;
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.checked_sub(age)?;
+    since_epoch.as_millis().try_into().ok()
 }
 
 /// Reads a time of RFC 3339. Without an offset, it is in UTC.

@@ -107,7 +107,7 @@ fn put(client: &Client, name: &str, value: &str, id: Option<String>) -> anyhow::
 fn inspect(client: &Client, name: &str) -> anyhow::Result<bool> {
     let found = client.ask_json("GET", &format!("/v1/names/{}?inspect=true", escape(name)), None)?;
     let mut table =
-        table(&["state", "value", "region", "cluster", "node", "Unix ms"]).optional(&["Unix ms", "node"]);
+        table(&["state", "value", "region", "cluster", "node", "time"]).optional(&["time", "node"]);
     let states = ["stored", "reserved", "former"].map(|state| (state, at(&found, &format!("/{state}"))));
     for (state, owner) in states.iter().filter(|(_, owner)| !owner.is_null()) {
         let value =
@@ -119,7 +119,7 @@ fn inspect(client: &Client, name: &str) -> anyhow::Result<bool> {
             plain(at(owner, "/region")),
             cluster,
             node,
-            plain(at(owner, "/at_ms")),
+            super::plain_time(at(owner, "/at_ms")),
         ]);
     }
     let is_known = states.iter().any(|(_, owner)| !owner.is_null());

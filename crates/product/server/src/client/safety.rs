@@ -44,7 +44,7 @@ pub(super) fn tell(StopAdvice { wholeness, outage }: &StopAdvice) -> anyhow::Res
             explain!("  {reason}");
         }
     } else if outage.is_empty() {
-        explain!("all partitions have their copies: one node may be stopped");
+        explain!("all keys have their copies: one node may be stopped");
     } else {
         explain!("a stop is an outage: requests fail until the node returns");
         explain!("  these buckets need every copy: {}", few(outage));

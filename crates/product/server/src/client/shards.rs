@@ -20,9 +20,9 @@ pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
     if count == 0 {
         return Ok(());
     }
-    let mut table =
-        table(&["strong bucket", "shard", "leader", "replicas", "lag", "revision", "size", "commands/s"])
-            .optional(&["revision", "replicas"]);
+    let head =
+        ["strong bucket", "shard", "leader", "replicas", "lag", "revision", "size", "commands/s", "nodes"];
+    let mut table = table(&head).optional(&["revision", "size", "nodes", "replicas"]);
     for bucket in &status.buckets {
         let together = if count > ROWS_MAX { bucket.shards.len().max(1) } else { 1 };
         bucket.shards.chunks(together).for_each(|shards| table.add_row(row(status, bucket, shards)));
@@ -98,7 +98,7 @@ fn tell_held_split(bucket: &str, held: &HeldSplitStatus) -> anyhow::Result<()> {
 }
 
 /// The row for one shard, or for all shards of a bucket.
-fn row(status: &Status, bucket: &BucketStatus, shards: &[ShardStatus]) -> [String; 8] {
+fn row(status: &Status, bucket: &BucketStatus, shards: &[ShardStatus]) -> [String; 9] {
     let rate: f64 = shards.iter().map(|shard| shard.commands_per_second).sum();
     let (numbers, revision) = match shards {
         [shard] => (shard.shard.to_string(), shard.revision.to_string()),
@@ -115,7 +115,21 @@ fn row(status: &Status, bucket: &BucketStatus, shards: &[ShardStatus]) -> [Strin
         revision,
         BinaryBytes(shards.iter().map(|shard| shard.bytes).sum()).to_string(),
         format!("{rate:.0}"),
+        holders(status, shards),
     ]
+}
+
+/// The nodes with a replica that have answered, by name if they have one.
+fn holders(status: &Status, shards: &[ShardStatus]) -> String {
+    let ids: BTreeSet<NodeId> =
+        shards.iter().flat_map(|shard| &shard.replicas).map(|replica| replica.node).collect();
+    let mut names = Vec::new();
+    for node in status.nodes.iter().filter(|node| ids.contains(&node.id)) {
+        let name = &node.addresses.name;
+        names.push(if name.is_empty() { node.id.short() } else { name.clone() });
+    }
+    names.sort();
+    few(&names)
 }
 
 fn leaders(status: &Status, shards: &[ShardStatus]) -> String {

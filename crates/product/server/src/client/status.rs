@@ -3,11 +3,13 @@
 use serde_json::Value;
 use slipring_client::output::{explain, say, visible};
 use slipring_model::Room;
+use slipring_model::bucket::OnFull;
 use slipring_node::{NodeStatus, Status};
 use slipring_ring::NodeState;
 
 use super::{
-    Client, at, backups, blobs, clocks, cluster, escape, few, moves, plain, safety, shards, table, titled,
+    Client, at, backups, blobs, clocks, cluster, databases, escape, few, moves, plain, safety, shards, table,
+    titled,
 };
 
 /// The time after the start until `status` names a node without gossip.
@@ -45,6 +47,9 @@ impl Client {
             "layout group",
             "redis",
         ]);
+        if !uses_partitions(&status) {
+            table.omit(&["primaries", "hints"]);
+        }
         for node in &status.nodes {
             let own = |value: fn(&slipring_node::OwnStatus) -> u64| {
                 node.own.as_ref().map_or_else(|| "?".to_owned(), |own| value(own).to_string())
@@ -105,6 +110,15 @@ pub(super) fn tell_obstacles(cluster: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether some keys live in partitions, instead of in shards. The cache of a new cluster counts once it has keys.
+fn uses_partitions(status: &Status) -> bool {
+    status.buckets.iter().any(|bucket| {
+        let is_empty = bucket.figures.as_ref().is_some_and(|figures| figures.keys == 0);
+        let is_unused_cache = bucket.policy.on_full == OnFull::Evict && is_empty;
+        !bucket.policy.is_strong() && !is_unused_cache
+    })
+}
+
 /// The role of a member in the layout group. Learners receive the log, but do not vote.
 fn place_in_group(status: &Status, node: &NodeStatus) -> &'static str {
     let place = node.own.as_ref().and_then(|own| own.group.as_ref());
@@ -162,11 +176,12 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         .layout_group
         .layout_leader
         .map_or_else(|| "no known leader".to_owned(), |leader| format!("leader {}", leader.short()));
+    let partitions =
+        if uses_partitions(status) { format!("{} partitions, ", status.partitions) } else { String::new() };
     explain!(
-        "cluster {}, layout {}, {} partitions, protocol {}, layout group of {} voters, {leader}",
+        "cluster {}, layout {}, {partitions}protocol {}, layout group of {} voters, {leader}",
         status.cluster.short(),
         status.epoch,
-        status.partitions,
         status.level,
         status.layout_group.layout_voters.len()
     );
@@ -189,6 +204,7 @@ fn tell(status: &Status) -> anyhow::Result<()> {
             node.versions.newest
         );
     }
+    databases::tell(status)?;
     shards::tell(status)?;
     tell_unheard(status)?;
     if let Some(rival) = &status.rival {

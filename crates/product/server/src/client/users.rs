@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use slipring_client::credentials::new_password;
 use slipring_client::grammar::{FILE, LIFE};
-use slipring_client::output::say;
+use slipring_client::output::{note, say};
+use slipring_ring::Record;
 
-use super::{Client, at, escape, plain, table};
+use super::{Client, at, escape, items, plain, plain_time, table, time};
 
 #[derive(Subcommand)]
 pub(crate) enum UserCommand {
@@ -24,6 +25,9 @@ pub(crate) enum UserCommand {
     /// Change the password of a user. Its connections remain.
     Passwd {
         name: String,
+        /// Keep the present passwords too. Once all clients have the new one, set it again without --add.
+        #[arg(long)]
+        add: bool,
         #[command(flatten)]
         password: NewPassword,
     },
@@ -42,6 +46,8 @@ pub(crate) enum UserCommand {
     Delete { name: String },
     /// List the users and their permissions.
     List,
+    /// Print the users as an ACL file for Redis or Valkey, and name what that file lacks.
+    Export,
     /// Create a token, with which a program acts for a user. Prints it once: no node stores its text.
     Token {
         name: String,
@@ -204,10 +210,11 @@ impl Users<'_> {
                 let login = ["reset".to_owned(), "on".to_owned(), format!(">{password}")];
                 self.set_user(name, login.into_iter().chain(permissions.rules()).collect())
             }
-            UserCommand::Passwd { name, password } => {
+            UserCommand::Passwd { name, add, password } => {
                 self.check_user(name)?;
                 let password = new_password(name, password.new_password_file.as_deref())?;
-                self.set_user(name, vec!["resetpass".to_owned(), format!(">{password}")])
+                let reset = (!add).then(|| "resetpass".to_owned());
+                self.set_user(name, reset.into_iter().chain([format!(">{password}")]).collect())
             }
             UserCommand::Allow { name, rules } => {
                 self.check_user(name)?;
@@ -225,6 +232,7 @@ impl Users<'_> {
                 self.0.done(&self.0.ask("DELETE", &format!("/v1/users/{}", escape(name)), None)?)
             }
             UserCommand::List => self.list_users(),
+            UserCommand::Export => self.export(),
             UserCommand::Token { name, limits } => self.create_token(name, limits),
             UserCommand::Tokens => self.list_tokens("/tokens"),
             UserCommand::Key { name, limits } => self.create_key(name, limits),
@@ -277,6 +285,35 @@ impl Users<'_> {
         self.0.show(&Value::Array(users), &table)
     }
 
+    fn export(&self) -> anyhow::Result<()> {
+        let answer = self.0.ask_json("GET", "/v1/users?acl=true", None)?;
+        let mut lines = Vec::new();
+        for user in items(&answer, "/users") {
+            let name = plain(at(user, "/name"));
+            let rules =
+                at(user, "/acl_rules").as_str().context("this node cannot export users; upgrade it")?;
+            let words = || rules.split(' ');
+            let hashes = words().filter(|word| word.starts_with('#')).count();
+            if at(user, "/passwords") != hashes {
+                note!(
+                    "slipring: Redis cannot read the password hash of {name}; append >PASSWORD to its line"
+                );
+            }
+            if !items(user, "/tokens").is_empty() || !items(user, "/access_keys").is_empty() {
+                note!("slipring: the tokens and access keys of {name} are left out");
+            }
+            if words().any(|word| word.starts_with("db=") || word.starts_with("resetdbs")) {
+                note!("slipring: {name} is limited to some databases, which needs Valkey 9.1 or later");
+            }
+            lines.push(format!("user {name} {rules}"));
+        }
+        match self.0.is_json {
+            true => say!("{}", json!(lines)),
+            false => say!("{}", lines.join("\n")),
+        }
+        Ok(())
+    }
+
     /// Creates one of the `tokens` or `keys` of a user.
     fn create(&self, name: &str, kind: &str, limits: &Limits) -> anyhow::Result<Value> {
         let Limits { expires, bucket, prefix, read_only, add_only } = limits;
@@ -312,14 +349,14 @@ impl Users<'_> {
     }
 
     fn list_tokens(&self, field: &str) -> anyhow::Result<()> {
-        let mut table =
-            table(&["id", "user", "ends at (Unix ms)", "bucket", "prefix", "read only", "add only"]);
+        let mut table = table(&["id", "user", "ends at", "bucket", "prefix", "read only", "add only"]);
         let mut all = Vec::new();
         for user in self.users()? {
             for token in at(&user, field).as_array().into_iter().flatten() {
                 let of = |name| plain(at(token, name));
-                let cells = ["/expires_at_ms", "/bucket", "/prefix", "/read_only", "/add_only"].map(of);
-                table.add_row([of("/id"), plain(at(&user, "/name"))].into_iter().chain(cells));
+                let cells = ["/bucket", "/prefix", "/read_only", "/add_only"].map(of);
+                let end = plain_time(at(token, "/expires_at_ms"));
+                table.add_row([of("/id"), plain(at(&user, "/name")), end].into_iter().chain(cells));
                 all.push(token.clone());
             }
         }
@@ -328,13 +365,28 @@ impl Users<'_> {
 
     /// Prints the latest changes that clients have made to the cluster.
     pub(crate) fn audit(&self) -> anyhow::Result<()> {
+        self.show_changes(&self.changes()?)
+    }
+
+    /// The latest changes that clients have made to the cluster, the oldest first.
+    pub(super) fn changes(&self) -> anyhow::Result<Vec<Record>> {
         let answer = self.0.ask_json("GET", "/v1/audit", None)?;
-        let mut table = table(&["at (Unix ms)", "epoch", "user", "address", "change"]);
-        for change in at(&answer, "/changes").as_array().into_iter().flatten() {
-            let cells = ["/author/at_ms", "/epoch", "/author/user", "/author/address", "/author/change"];
-            table.add_row(cells.map(|name| plain(at(change, name))));
+        serde_json::from_value(at(&answer, "/changes").clone())
+            .context("cannot read the response of the node; use the slipring binary of the node's version")
+    }
+
+    pub(super) fn show_changes(&self, changes: &[Record]) -> anyhow::Result<()> {
+        let mut table = table(&["time", "epoch", "user", "address", "change"]).optional(&["address"]);
+        for Record { epoch, author } in changes {
+            table.add_row([
+                &time(author.at_ms),
+                &epoch.to_string(),
+                &author.user,
+                &author.address,
+                &author.change,
+            ]);
         }
-        self.0.show(&answer, &table)
+        self.0.show(&json!({ "changes": changes }), &table)
     }
 }
 

@@ -71,7 +71,7 @@ fn numbered<'r>(
 }
 
 /// A string in double quotes. The shell reads it as the same bytes.
-fn quoted(text: &[u8]) -> String {
+pub(crate) fn quoted(text: &[u8]) -> String {
     let mut shown = String::with_capacity(text.len() + 2);
     shown.push('"');
     for byte in text {

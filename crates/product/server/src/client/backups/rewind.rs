@@ -6,11 +6,12 @@ use anyhow::{Context, bail};
 use clap::Args;
 use serde_json::{Value, json};
 use slipring_backup::Progress;
+use slipring_client::grammar::number;
 use slipring_client::output::{explain, note, say};
 
-use super::{Bar, unix_ms};
+use super::{Bar, ago_ms, unix_ms};
 use crate::client::members::Members;
-use crate::client::{Answer, Client, at, confirm, plain, table, time};
+use crate::client::{Answer, Client, Users, at, confirm, plain, table, time};
 
 const PATH: &str = "/v1/backups/rewind";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -20,15 +21,22 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(150);
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
-#[command(group = clap::ArgGroup::new("step").required(true))]
+#[command(group = clap::ArgGroup::new("step").required(true), group = clap::ArgGroup::new("moment"))]
 pub(crate) struct Rewinding {
-    /// The moment: a time with its zone, such as 2026-12-29T15:30:00+01:00 or 2026-12-29T14:30:00Z, or Unix milliseconds.
-    #[arg(long, value_name = "TIME", value_parser = moment, group = "step")]
+    /// The moment: a time with its zone, such as 2026-12-29T15:30:00+01:00 or 2026-12-29T14:30:00Z, an age such as 5m, or Unix
+    /// milliseconds.
+    #[arg(long, value_name = "TIME", value_parser = moment, groups = ["step", "moment"])]
     to: Option<u64>,
+    /// The moment just before the change with this epoch in --list.
+    #[arg(long, value_name = "EPOCH", value_parser = number::<u64>(), groups = ["step", "moment"])]
+    before: Option<u64>,
+    /// List the latest flushes, deletions of buckets, swaps, restores and rewinds.
+    #[arg(long, group = "step")]
+    list: bool,
     /// Only the bucket that had this name at the moment. May be repeated.
-    #[arg(long, value_name = "NAME", requires = "to", conflicts_with_all = ["undo", "finish"])]
+    #[arg(long, value_name = "NAME", requires = "moment", conflicts_with_all = ["list", "undo", "finish"])]
     bucket: Vec<String>,
-    /// Do not ask for confirmation. Without a terminal, --finish needs this, and --to otherwise only prints its plan.
+    /// Do not ask for confirmation. Without a terminal, --finish needs this, and --to and --before otherwise only print their plan.
     #[arg(long)]
     yes: bool,
     /// Bring the replaced buckets back, and set the rewound ones aside. Cancels a rewind that has not switched yet.
@@ -41,6 +49,12 @@ pub(crate) struct Rewinding {
 
 impl Rewinding {
     pub(super) fn run(mut self, client: &Client) -> anyhow::Result<()> {
+        if self.list {
+            return list_changes(client);
+        }
+        if let Some(epoch) = self.before {
+            self.to = Some(moment_before(client, epoch)?);
+        }
         let before = client.ask_json("GET", PATH, None)?;
         let Some(to_ms) = self.to else { return self.end(client, &before) };
         self.bucket.sort();
@@ -122,6 +136,27 @@ impl Rewinding {
     }
 }
 
+fn list_changes(client: &Client) -> anyhow::Result<()> {
+    let mut changes = Users(client).changes()?;
+    changes.retain(|record| record.author.replaces_data());
+    Users(client).show_changes(&changes)?;
+    if !client.is_json && !changes.is_empty() {
+        explain!("`slipring backup rewind --before EPOCH` returns to just before one of them");
+    }
+    Ok(())
+}
+
+fn moment_before(client: &Client, epoch: u64) -> anyhow::Result<u64> {
+    let changes = Users(client).changes()?;
+    let record = changes.iter().find(|record| record.epoch == epoch).with_context(|| {
+        format!(
+            "the audit has no change with the epoch {epoch}; see `slipring backup rewind --list`, or use --to"
+        )
+    })?;
+    note!("slipring: the moment precedes \"{}\" by {}", record.author.change, record.author.user);
+    Ok(record.author.at_ms.saturating_sub(1))
+}
+
 /// Null if the node does not tell it.
 pub(super) fn state(client: &Client) -> Value {
     client.ask_json("GET", PATH, None).unwrap_or_default()
@@ -167,7 +202,12 @@ fn follow(client: &Client, to_ms: u64) -> anyhow::Result<Value> {
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
-            Err(error) => return Err(error).context("the rewind goes on; repeat the command to follow it"),
+            Err(error) => {
+                return Err(error).context(format!(
+                    "the rewind goes on; repeat the command with --to {} to follow it",
+                    time(to_ms)
+                ));
+            }
         };
         answered_at = Instant::now();
         let problem = at(&state, "/problem");
@@ -244,8 +284,11 @@ fn moment(text: &str) -> Result<u64, &'static str> {
     if let Some(at_ms) = text.parse().ok().filter(|_| text.len() >= 12) {
         return Ok(at_ms);
     }
+    if let Some(at_ms) = ago_ms(text) {
+        return Ok(at_ms);
+    }
     let at_ms = unix_ms(text).ok_or(
-        "must be a time such as 2026-12-29T15:30:00+01:00 or 2026-12-29T14:30:00Z, or Unix milliseconds",
+        "must be a time such as 2026-12-29T15:30:00+01:00 or 2026-12-29T14:30:00Z, an age such as 5m, or Unix milliseconds",
     )?;
     if text.parse::<jiff::Timestamp>().is_ok() {
         Ok(at_ms)
@@ -257,6 +300,16 @@ fn moment(text: &str) -> Result<u64, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn age_counts_back_from_now() {
+        let earliest = moment("0s").expect("an age") - 300_000;
+        let at_ms = moment("5m").expect("an age");
+        assert!((earliest..=moment("0s").expect("an age") - 300_000).contains(&at_ms));
+        for text in ["5", "-5m", "5M", "100years"] {
+            assert!(moment(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn moment_needs_a_zone() {

@@ -224,7 +224,7 @@ impl ServiceCommand {
             flags,
             service: S::NAME,
             own_bucket,
-            shares: S::SHARES,
+            shares: S::BUILT_IN.shares,
             id,
             runner,
         }

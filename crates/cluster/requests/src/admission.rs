@@ -57,7 +57,7 @@ pub(crate) fn admit<S: Service>(
         requests.local.peering.time.check_agreed()?;
     }
     match (service.footprint(request), service.query(request)) {
-        (Footprint::Header, None) if S::IS_ON_DEMAND => Ok(Lookup::OnDemand),
+        (Footprint::Header, None) if S::BUILT_IN.on_demand.is_some() => Ok(Lookup::OnDemand),
         (Footprint::Header, None) => Ok(Lookup::Header),
         (footprint, query) => check_footprint(target, protocol, footprint, query),
     }

@@ -212,7 +212,7 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
     let admitted = || Admitted { requests, target, options, began: arrival.now };
     let mut route = committers.of(protocol);
     // A request on one header needs no box: it is built in the array of its batch, or runs on the only copy at once.
-    if const { !runs_only_in_shards::<S>() && !S::IS_ON_DEMAND }
+    if const { !runs_only_in_shards::<S>() && S::BUILT_IN.on_demand.is_none() }
         && lookup == Lookup::Header
         && let Route::Quorum(quorum) = &mut route
     {

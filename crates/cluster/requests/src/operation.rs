@@ -181,12 +181,12 @@ pub(crate) trait Operation: Any + Send + Sync {
     /// See [`Commands::set_between_runs`](crate::Commands::set_between_runs).
     fn set_between_runs(&self, _is_between_runs: bool) {}
 
-    /// See [`Service::is_deletion`].
+    /// See [`slipring_service::BuiltIn::is_deletion`].
     fn is_deletion(&self) -> bool {
         false
     }
 
-    /// See [`Service::ignores_value`].
+    /// See [`slipring_service::BuiltIn::ignores_value`].
     fn ignores_value(&self) -> bool {
         false
     }
@@ -401,11 +401,17 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     }
 
     fn is_on_demand(&self) -> bool {
-        S::IS_ON_DEMAND
+        S::BUILT_IN.on_demand.is_some()
     }
 
     fn run_on_demand(&mut self, keys: &Keyspace<'_>) -> Result<usize, Error> {
-        let response = self.service.execute_on_demand(&self.request, keys)?;
+        let Some(execute) = S::BUILT_IN.on_demand else {
+            return Err(Error::new(
+                ErrorKind::Internal,
+                "the service has no requests that find their own keys",
+            ));
+        };
+        let response = execute(&self.request, keys)?;
         Ok(self.service.response_bytes(self.output.response.insert(response)))
     }
 
@@ -424,19 +430,19 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     }
 
     fn reach(&self) -> Reach {
-        if S::IS_ON_DEMAND { Reach::OwnShard } else { Reach::AnyShard }
+        if self.is_on_demand() { Reach::OwnShard } else { Reach::AnyShard }
     }
 
     fn knows_kinds(&self) -> bool {
-        S::KNOWS_KINDS
+        S::BUILT_IN.knows_kinds
     }
 
     fn is_deletion(&self) -> bool {
-        self.service.is_deletion(&self.request)
+        (S::BUILT_IN.is_deletion)(&self.request)
     }
 
     fn ignores_value(&self) -> bool {
-        self.service.ignores_value(&self.request)
+        (S::BUILT_IN.ignores_value)(&self.request)
     }
 
     fn consumes(&self) -> bool {

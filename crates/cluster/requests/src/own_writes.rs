@@ -8,8 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, Position, Quorum, record_name};
 use slipring_replica::transaction::Uses;
-use slipring_service::keyspace::Keyspace;
-use slipring_service::{Access, Cells, Context, Footprint, Kind, Rules, Service};
+use slipring_service::{Access, BuiltIn, Cells, Context, Footprint, Kind, Rules, Service};
 use slipring_tasks::Boxed;
 use tokio::sync::oneshot;
 
@@ -148,17 +147,13 @@ impl Service for Reconciliation {
     type Response = ();
 
     const NAME: &'static str = "reconciliation";
-    const IS_ON_DEMAND: bool = true;
+    const BUILT_IN: BuiltIn<(), ()> = BuiltIn { on_demand: Some(|(), _| Ok(())), ..BuiltIn::NONE };
 
     fn access(&self, (): &()) -> Access {
         Access::ReadModifyWrite
     }
 
     fn execute(&self, _: &Context, (): (), _: &mut Cells<'_>) {}
-
-    fn execute_on_demand(&self, (): &(), _: &Keyspace<'_>) -> Result<(), Error> {
-        Ok(())
-    }
 }
 
 /// Makes the header `name` say whether a quorum has members of its key. `clock_lead_ms` is the time by which another cluster is behind.

@@ -34,7 +34,7 @@ impl Protocol {
             Self::Raft => true,
         };
         let owner = bucket.bucket.policy.service.as_str();
-        if owner == S::NAME || takes_guest && S::SHARES == Some(owner) {
+        if owner == S::NAME || takes_guest && S::BUILT_IN.shares == Some(owner) {
             return Ok(());
         }
         Err(other_service(owner, S::NAME))

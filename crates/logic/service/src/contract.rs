@@ -8,11 +8,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slipring_model::limits::SUBKEY_BYTES_MAX;
-use slipring_model::{BucketPolicy, Error, ErrorKind};
+use slipring_model::{BucketPolicy, Error};
 
-use crate::keyspace::Keyspace;
 use crate::order::{Rules, Search};
-use crate::{Cells, KeyEvent, Lookup, Query, RedisCommand, codec};
+use crate::{BuiltIn, Cells, KeyEvent, Lookup, Query, RedisCommand, codec};
 
 /// How a request uses the cell of its key; it decides which messages the request costs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,18 +112,11 @@ pub trait Service: Send + Sync + 'static {
     /// Redis clients use it while they have selected a bucket of another service.
     const BUCKET: Option<&'static str> = None;
 
-    /// Another service, such as `kv`. This service also runs in the strong buckets of that one, on the same keys.
-    const SHARES: Option<&'static str> = None;
-
-    /// Whether the service tells strings from collections by [`Cells::kind`]. If not, its requests on a collection are refused.
-    const KNOWS_KINDS: bool = false;
-
     /// Whether the service combines concurrent values itself, with [`Cells::siblings`]. None of them goes to the conflict journal then.
     const READS_SIBLINGS: bool = false;
 
-    /// Whether requests find their keys while they run. The node then calls `execute_on_demand` in place of `execute`.
-    #[doc(hidden)]
-    const IS_ON_DEMAND: bool = false;
+    /// Reserved for the services of Slipring itself. Its type is not exported.
+    const BUILT_IN: BuiltIn<Self::Request, Self::Response> = BuiltIn::NONE;
 
     /// How a request uses its cell.
     fn access(&self, request: &Self::Request) -> Access;
@@ -132,22 +124,6 @@ pub trait Service: Send + Sync + 'static {
     /// Whether a request works off stored data, as a lease on a message does. A strong bucket accepts such a request while its
     /// disks are full, even if it adds bytes. A request that only deletes or shortens values needs no such mark.
     fn consumes(&self, request: &Self::Request) -> bool {
-        let _ = request;
-        false
-    }
-
-    /// Whether a request deletes its key on no condition, so that only its response depends on the old value. A sloppy bucket
-    /// accepts it without a quorum of replicas.
-    #[doc(hidden)]
-    fn is_deletion(&self, request: &Self::Request) -> bool {
-        let _ = request;
-        false
-    }
-
-    /// Whether a request only replaces or deletes its value, if anything, and never looks at its bytes. It then gets zeros in place
-    /// of a string with pages. Across shards, a write gets an empty string in place of any long one, and a read gets only its length.
-    #[doc(hidden)]
-    fn ignores_value(&self, request: &Self::Request) -> bool {
         let _ = request;
         false
     }
@@ -172,17 +148,6 @@ pub trait Service: Send + Sync + 'static {
 
     /// Answers a request, changing the cell through `cells`.
     fn execute(&self, context: &Context, request: Self::Request, cells: &mut Cells<'_>) -> Self::Response;
-
-    /// Answers a request with any keys of its shard. After an error, nothing changes.
-    #[doc(hidden)]
-    fn execute_on_demand(
-        &self,
-        request: &Self::Request,
-        keys: &Keyspace<'_>,
-    ) -> Result<Self::Response, Error> {
-        let _ = (request, keys);
-        Err(Error::new(ErrorKind::Internal, "the service has no requests that find their own keys"))
-    }
 
     /// Merges two values that different replicas wrote to one cell at the same time. Without this rule, the latest is the
     /// value of the cell.
@@ -220,13 +185,6 @@ pub trait Service: Send + Sync + 'static {
     /// the deadline from a TTL, so that the TTL counts on the shard's clock.
     fn shift_deadline(&self, request: &mut Self::Request, by_ms: i64) {
         let _ = (request, by_ms);
-    }
-
-    /// The length of a value that the request builds, if that can far exceed the request itself. A node without memory for it
-    /// rejects the request before it runs.
-    fn expanded_bytes(&self, request: &Self::Request) -> usize {
-        let _ = request;
-        0
     }
 
     /// How many bytes a response holds outside of its own value, such as those of a string. They count as memory of

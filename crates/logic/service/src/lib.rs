@@ -6,6 +6,7 @@
 //!
 //! Pure: no sockets, files, threads, clocks or randomness.
 
+mod built_in;
 mod bundle;
 mod cell;
 mod cells;
@@ -20,6 +21,7 @@ mod query;
 mod redis;
 pub mod varint;
 
+pub use built_in::BuiltIn;
 pub use bundle::{Bundle, Scope, digest_of, merge_copies, merge_copies_above};
 pub use cell::{
     Cell, Content, InvalidCell, Kind, PlainCell, Retired, Sibling, Siblings, Value, ValueKind, integer,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::keyspace::Keyspace;
-use slipring_service::{Access, Cells, Consistency, Context, Service};
+use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, Service};
 use slipring_types::OrderedMap;
 
 use crate::request::{Answer, Call, Request};
@@ -26,7 +26,7 @@ impl Service for Catalog {
 
     const NAME: &'static str = "blobs";
     const NEEDS: Consistency = Consistency::Linearizable;
-    const IS_ON_DEMAND: bool = true;
+    const BUILT_IN: BuiltIn<Call, Answer> = BuiltIn { on_demand: Some(answer), ..BuiltIn::NONE };
 
     fn access(&self, call: &Call) -> Access {
         if call.0.is_read() { Access::Read } else { Access::ReadModifyWrite }
@@ -44,15 +44,15 @@ impl Service for Catalog {
     fn execute(&self, _: &Context, _: Call, _: &mut Cells<'_>) -> Answer {
         unreachable!("a service that finds its own keys gets no cells")
     }
+}
 
-    fn execute_on_demand(&self, call: &Call, keys: &Keyspace<'_>) -> Result<Answer, Error> {
-        let mut tables =
-            Tables { map: OrderedMap::open(keys, &KEY)?, now_ms: keys.context.now_ms, actor: None };
-        match run(&mut tables, call.0.clone()) {
-            Ok(answer) => tables.map.save().map(|()| answer),
-            Err(Stop::Refused(refusal)) => Ok(Answer::Refused(refusal)),
-            Err(Stop::Failed(error)) => Err(error),
-        }
+/// Runs a request on the keys of its shard.
+pub(crate) fn answer(call: &Call, keys: &Keyspace<'_>) -> Result<Answer, Error> {
+    let mut tables = Tables { map: OrderedMap::open(keys, &KEY)?, now_ms: keys.context.now_ms, actor: None };
+    match run(&mut tables, call.0.clone()) {
+        Ok(answer) => tables.map.save().map(|()| answer),
+        Err(Stop::Refused(refusal)) => Ok(Answer::Refused(refusal)),
+        Err(Stop::Failed(error)) => Err(error),
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::erasure::{Code, Content, Hash};
 use bytes::Bytes;
 use slipring_model::{Error, NodeId, Position};
+use slipring_service::Context;
 use slipring_service::keyspace::{Keyspace, Source};
-use slipring_service::{Context, Service};
 
 use crate::*;
 
@@ -40,7 +40,7 @@ impl Bench {
     }
 
     fn run(&self, request: Request) -> Answer {
-        CATALOG.execute_on_demand(&Call(request), &self.keys).expect("no failure")
+        crate::service::answer(&Call(request), &self.keys).expect("no failure")
     }
 
     fn id(&mut self) -> Id {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use slipring_formats::hyperloglog::Registers;
 use slipring_formats::rdb;
 use slipring_model::{Error, limits};
-use slipring_service::{Access, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
+use slipring_service::{Access, BuiltIn, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
 
 use crate::bits::BitOperation;
 use crate::payload::InvalidPayload;
@@ -18,12 +18,31 @@ pub struct Kv;
 /// The key-value service as a static.
 pub static KV: Kv = Kv;
 
+impl Kv {
+    /// See [`BuiltIn::ignores_value`].
+    #[must_use]
+    pub fn ignores_value(&self, request: &Request) -> bool {
+        match request {
+            Request::Set { condition, returns_previous, .. } => {
+                !returns_previous && !matches!(condition, Condition::IfEquals(_))
+            }
+            _ => is_deletion(request) || self.access(request) == Access::BlindWrite,
+        }
+    }
+}
+
 impl Service for Kv {
     type Request = Request;
     type Response = Response;
 
     const NAME: &'static str = "kv";
-    const KNOWS_KINDS: bool = true;
+    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn {
+        knows_kinds: true,
+        is_deletion,
+        ignores_value: |request| Self.ignores_value(request),
+        expanded_bytes,
+        ..BuiltIn::NONE
+    };
 
     #[inline(always)]
     fn access(&self, request: &Request) -> Access {
@@ -49,23 +68,6 @@ impl Service for Kv {
     /// The protocol version guards these requests, so they need no fingerprint.
     fn encode_request(&self, request: &Request, bytes: &mut Vec<u8>) -> Result<(), Error> {
         slipring_service::encode_message(Self::NAME, request, bytes)
-    }
-
-    fn ignores_value(&self, request: &Request) -> bool {
-        match request {
-            Request::Set { condition, returns_previous, .. } => {
-                !returns_previous && !matches!(condition, Condition::IfEquals(_))
-            }
-            _ => self.is_deletion(request) || self.access(request) == Access::BlindWrite,
-        }
-    }
-
-    fn is_deletion(&self, request: &Request) -> bool {
-        matches!(
-            request,
-            Request::Delete { seen: None }
-                | Request::Remove { only: Precondition { matches: None, matches_none: None } }
-        )
     }
 
     fn decode_request(&self, bytes: Bytes) -> Result<Request, Error> {
@@ -150,18 +152,6 @@ impl Service for Kv {
     }
 
     #[inline]
-    fn expanded_bytes(&self, request: &Request) -> usize {
-        let bytes = match request {
-            Request::SetRange { offset, part } if !part.is_empty() => offset.checked_add(part.len() as u64),
-            Request::Bits { operations } => operations.iter().map(|operation| operation.bytes()).max(),
-            Request::Restore { payload, .. } => rdb::decompressed_string_bytes(payload),
-            _ => None,
-        };
-        // A longer value is never built, and has an error of its own.
-        bytes.filter(|bytes| *bytes <= limits::VALUE_BYTES_MAX as u64).unwrap_or(0) as usize
-    }
-
-    #[inline]
     fn response_bytes(&self, response: &Response) -> usize {
         match response {
             Response::Value(found) => found.as_ref().map_or(0, |found| found.value.len()),
@@ -176,4 +166,24 @@ impl Service for Kv {
             _ => 0,
         }
     }
+}
+
+fn is_deletion(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Delete { seen: None }
+            | Request::Remove { only: Precondition { matches: None, matches_none: None } }
+    )
+}
+
+#[inline]
+fn expanded_bytes(request: &Request) -> usize {
+    let bytes = match request {
+        Request::SetRange { offset, part } if !part.is_empty() => offset.checked_add(part.len() as u64),
+        Request::Bits { operations } => operations.iter().map(|operation| operation.bytes()).max(),
+        Request::Restore { payload, .. } => rdb::decompressed_string_bytes(payload),
+        _ => None,
+    };
+    // A longer value is never built, and has an error of its own.
+    bytes.filter(|bytes| *bytes <= limits::VALUE_BYTES_MAX as u64).unwrap_or(0) as usize
 }

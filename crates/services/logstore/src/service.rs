@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
 use slipring_service::keyspace::Keyspace;
-use slipring_service::{Access, Cells, Consistency, Context, Service};
+use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, Service};
 
 use crate::log::Log;
 use crate::records::{Key, Records, damaged};
@@ -24,7 +24,7 @@ impl Service for LogStore {
 
     const NAME: &'static str = "audit-logs";
     const NEEDS: Consistency = Consistency::Linearizable;
-    const IS_ON_DEMAND: bool = true;
+    const BUILT_IN: BuiltIn<Call, Reply> = BuiltIn { on_demand: Some(reply), ..BuiltIn::NONE };
 
     fn access(&self, call: &Call) -> Access {
         match call.request {
@@ -38,12 +38,6 @@ impl Service for LogStore {
         Reply { answer: Answer::NoLog, era: None, is_renewed: false, appends: 0 }
     }
 
-    fn execute_on_demand(&self, call: &Call, keys: &Keyspace<'_>) -> Result<Reply, Error> {
-        let mut records = Records::new(keys);
-        let answer = run(&call.request, &mut records)?;
-        records.finish(answer, call.fresh_id)
-    }
-
     fn response_bytes(&self, reply: &Reply) -> usize {
         match &reply.answer {
             Answer::Bytes(bytes) => bytes.len(),
@@ -51,6 +45,13 @@ impl Service for LogStore {
             _ => 0,
         }
     }
+}
+
+/// Runs a request on the keys of its shard.
+pub(crate) fn reply(call: &Call, keys: &Keyspace<'_>) -> Result<Reply, Error> {
+    let mut records = Records::new(keys);
+    let answer = run(&call.request, &mut records)?;
+    records.finish(answer, call.fresh_id)
 }
 
 fn run(request: &Request, records: &mut Records<'_, '_>) -> Result<Answer, Error> {

@@ -6,10 +6,10 @@ use crate::tlog::{Frontier, Hash, bundle, leaf_hash, tree};
 use bytes::Bytes;
 use fastrand::Rng;
 use slipring_model::{Error, ErrorKind, Position};
+use slipring_service::Context;
 use slipring_service::keyspace::{Header, Keyspace, Source};
-use slipring_service::{Context, Service};
 
-use crate::{Answer, Call, Era, LOG_STORE, NoteChange, Query, Reply, Request};
+use crate::{Answer, Call, Era, NoteChange, Query, Reply, Request};
 
 #[derive(Clone, Default)]
 struct Shard {
@@ -43,7 +43,7 @@ impl Shard {
     fn run(&mut self, request: Request) -> Result<Reply, Error> {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let keys = Keyspace::new(self, context, false);
-        let reply = LOG_STORE.execute_on_demand(&Call { fresh_id: self.revision, request }, &keys)?;
+        let reply = crate::service::reply(&Call { fresh_id: self.revision, request }, &keys)?;
         for change in keys.finish().changes {
             self.headers.insert(change.name, change.header.unwrap());
             self.revision += 1;

@@ -1,7 +1,7 @@
 //! The service: the access, the cells and the size of each request.
 
 use bytes::Bytes;
-use slipring_service::{Access, Cells, Consistency, Context, Footprint, Search, Service};
+use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, Footprint, Search, Service};
 
 use crate::limits::BATCH_MAX;
 use crate::queue::{self, subkey};
@@ -27,7 +27,7 @@ impl Service for Queues {
     const NAME: &'static str = "queue";
     const BUCKET: Option<&'static str> = Some(Self::OWN_BUCKET);
     const NEEDS: Consistency = Consistency::Linearizable;
-    const SHARES: Option<&'static str> = Some("kv");
+    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::NONE };
 
     fn access(&self, request: &Request) -> Access {
         if matches!(request, Request::Stats) { Access::Read } else { Access::ReadModifyWrite }

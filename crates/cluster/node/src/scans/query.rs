@@ -69,7 +69,7 @@ pub fn query<S: Service>(
                        and call the service for each";
         return Err(Error::new(ErrorKind::Invalid, message));
     }
-    check_owner(node, bucket, S::NAME, S::SHARES)?;
+    check_owner(node, bucket, S::NAME, S::BUILT_IN.shares)?;
     let lanes = FuturesUnordered::new();
     for slots in filter.slots(LANES) {
         let scan = Scan::of_slots(node, bucket, options, filter, vec![slots])?;

@@ -62,7 +62,7 @@ impl CellRunner<'_> {
         output: &mut Output<S::Response>,
     ) -> Result<(), Error> {
         if let Some(changes) = self.changes {
-            changes.prepare(contain(S::NAME, || service.expanded_bytes(request))?)?;
+            changes.prepare(contain(S::NAME, || (S::BUILT_IN.expanded_bytes)(request))?)?;
         }
         let execute = || {
             cells.follow(service);

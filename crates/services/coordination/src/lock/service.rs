@@ -2,7 +2,7 @@
 //!
 //! Invariant: a token is the revision of the write that acquired the lock, so tokens rise although a free lock stores nothing.
 
-use slipring_service::{Access, Cells, Consistency, Context, Service};
+use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, Service};
 
 use crate::lock::request::{Refusal, Request, Response};
 use crate::lock::value;
@@ -26,7 +26,7 @@ impl Service for Locks {
     const NAME: &'static str = "lock";
     const BUCKET: Option<&'static str> = Some(Self::OWN_BUCKET);
     const NEEDS: Consistency = Consistency::Linearizable;
-    const SHARES: Option<&'static str> = Some("kv");
+    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::NONE };
 
     fn access(&self, request: &Request) -> Access {
         match request {

@@ -1,7 +1,7 @@
 //! The service: the access, the keys and the size of each transaction.
 
 use bytes::Bytes;
-use slipring_service::{Access, Cells, Consistency, Context, Footprint, KeyEvent, Service};
+use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, Footprint, KeyEvent, Service};
 
 use crate::txn::outcome::{Outcome, Refusal};
 use crate::txn::program::Action;
@@ -21,7 +21,7 @@ impl Service for TxnService {
 
     const NAME: &'static str = "txn";
     const NEEDS: Consistency = Consistency::Linearizable;
-    const SHARES: Option<&'static str> = Some("kv");
+    const BUILT_IN: BuiltIn<Request, Self::Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::NONE };
 
     fn access(&self, request: &Request) -> Access {
         let only_reads = request.0.operations().all(|operation| operation.action == Action::Get);

@@ -259,15 +259,18 @@ impl<S: Service, C> Typed<S, C> {
     /// Shows the service what the search or the query has found. In a transaction, they run here on all cells of the key.
     fn show_found(&mut self, cells: &mut Cells<'_>) {
         cells.follow(self.service);
-        if let Footprint::First(search) = self.service.footprint(&self.request) {
+        let footprint = self.service.footprint(&self.request);
+        let query = self.service.query(&self.request);
+        if let Footprint::First(search) = &footprint {
             let until = self.found.as_ref().and_then(|found| found.until.as_ref());
-            self.is_too_short = !cells.select(&search, until);
+            self.is_too_short = !cells.select(search, until);
         }
         if let Some(queried) = &self.queried {
             cells.show(Queried::clone(queried));
-        } else if let Some(query) = self.service.query(&self.request) {
-            cells.answer(&query);
+        } else if let Some(query) = &query {
+            cells.answer(query);
         }
+        cells.declare(footprint, query);
     }
 }
 

@@ -17,6 +17,8 @@ pub struct BuiltIn<Request, Response> {
     /// Whether the service tells strings from collections by [`Cells::kind`](crate::Cells::kind). If not, its requests on a
     /// collection are refused.
     pub knows_kinds: bool,
+    /// Whether its blind writes may read the coordinator's copy, which may be out of date.
+    pub reads_in_blind_writes: bool,
     /// Present if requests find their keys while they run. The node then calls this in place of `execute`.
     pub on_demand: Option<OnDemand<Request, Response>>,
     /// Whether a request deletes its key on no condition, so that only its response depends on the old value. A sloppy bucket
@@ -35,6 +37,7 @@ impl<Request, Response> BuiltIn<Request, Response> {
     pub const NONE: Self = Self {
         shares: None,
         knows_kinds: false,
+        reads_in_blind_writes: false,
         on_demand: None,
         is_deletion: |_| false,
         ignores_value: |_| false,

@@ -1,5 +1,6 @@
 //! Access of a service to the cell of its request's key.
 
+mod declared;
 mod others;
 mod platform;
 
@@ -11,6 +12,7 @@ use slipring_model::{Actor, Dot, VersionVector};
 use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind};
 use crate::order::{Rules, value_of};
 use crate::query::{Cursor, Queried};
+use declared::{Declared, Guard, Read};
 use others::Others;
 
 /// An expired value is removed after about two seconds. One that expired longer ago has waited while its node was away.
@@ -52,6 +54,8 @@ pub type Subcells<'c> = BTreeMap<Bytes, Cell<'c>>;
 /// The cell of one request's key at one instant, and the change that the service makes to it.
 ///
 /// Every method that reads sees the cell as it was when the request began. Changes take effect in the order of their calls.
+///
+/// A request fails without effect if it does more than its access, its footprint and its query declare.
 pub struct Cells<'c> {
     cell: &'c Cell<'c>,
     now_ms: u64,
@@ -72,6 +76,7 @@ pub struct Cells<'c> {
     /// Absent for requests on the header alone.
     beside: Option<Box<Beside<'c>>>,
     rules: Option<&'static dyn Rules>,
+    guard: Guard,
 }
 
 /// The other cells in the footprint of a request.
@@ -81,6 +86,7 @@ struct Beside<'c> {
     /// Those that the search of the request has found, in their order.
     first: Vec<&'c Bytes>,
     queried: Option<Queried>,
+    declared: Declared,
     changes: BTreeMap<Bytes, Change>,
     /// The subkeys of the changes that set only a TTL.
     renewed: BTreeSet<Bytes>,
@@ -118,39 +124,49 @@ impl<'c> Cells<'c> {
 
     /// Whether the cells of the key count.
     fn shows_cells(&self) -> bool {
-        self.value().is_some()
+        self.stored().is_some()
             || self.cell.is_emptied_at(self.now_ms) && self.cell.member_kind() == Kind::String
     }
 
-    /// The number of cells with a sort key, if the request has a [`Query`](crate::Query); otherwise 0. An expired cell counts until the
+    /// The number of cells with a sort key. The request needs a [`Query`](crate::Query). An expired cell counts until the
     /// node removes it, which takes some seconds.
     #[must_use]
     pub fn count(&self) -> usize {
+        self.check_read(Read::Query);
         self.queried().map_or(0, |queried| queried.count)
     }
 
     /// The number of cells before the one that the query ranks. `None` if that one is not in the order.
     #[must_use]
     pub fn rank(&self) -> Option<usize> {
+        self.check_read(Read::Rank);
         self.queried()?.rank
     }
 
     /// The cursor for the next page of the query. `None` after the last page.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
+        self.check_read(Read::Query);
         self.queried()?.cursor.clone()
     }
 
     /// The cells that the search or the query of the request has found, in their order.
     pub fn found(&self) -> impl Iterator<Item = (&'c Bytes, Value<'c>)> {
+        self.check_read(Read::Found);
         let first = self.beside.iter().flat_map(|beside| &beside.first);
-        first.filter_map(|subkey| Some((*subkey, self.at(subkey)?)))
+        first.filter_map(|subkey| Some((*subkey, self.stored_at(subkey)?)))
     }
 
     /// The value; `None` if absent, deleted or expired.
     #[must_use]
     #[inline]
     pub fn value(&self) -> Option<Value<'c>> {
+        self.check_header_read();
+        self.stored()
+    }
+
+    #[inline]
+    fn stored(&self) -> Option<Value<'c>> {
         value_of(self.cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules))
     }
 
@@ -160,11 +176,16 @@ impl<'c> Cells<'c> {
     /// The value exists and is not an integer.
     #[expect(clippy::result_unit_err, reason = "the caller words the error in its own protocol")]
     pub fn integer(&self) -> Result<Option<i64>, ()> {
+        self.check_header_read();
+        self.stored_integer()
+    }
+
+    fn stored_integer(&self) -> Result<Option<i64>, ()> {
         // An increment needs no digits.
         if let Some(sum) = self.cell.only_sum() {
             return Ok(Some(sum));
         }
-        match self.value() {
+        match self.stored() {
             None => Ok(None),
             Some(Value { kind: ValueKind::Counter(total), .. }) => Ok(Some(total)),
             Some(value) => crate::cell::integer(&value.bytes).map(Some).ok_or(()),
@@ -173,6 +194,7 @@ impl<'c> Cells<'c> {
 
     /// Every concurrent register, in dot order.
     pub fn siblings(&self) -> impl Iterator<Item = &'c [u8]> + use<'c> {
+        self.check_header_read();
         self.cell.values(self.now_ms)
     }
 
@@ -185,18 +207,33 @@ impl<'c> Cells<'c> {
 
     /// The value of the cell with a subkey; `None` if it is absent, deleted or expired, or the key is.
     ///
-    /// # Panics
-    /// The footprint of the request does not have the subkey. The request fails then.
+    /// The request fails if its footprint does not have the subkey.
     #[must_use]
     pub fn at(&self, subkey: &[u8]) -> Option<Value<'c>> {
-        let cell = self.subcells().and_then(|cells| cells.get(subkey));
-        let cell = cell.expect("a request reads only subkeys in its footprint");
+        self.check_read(Read::Subkey(subkey));
+        self.stored_at(subkey)
+    }
+
+    fn stored_at(&self, subkey: &[u8]) -> Option<Value<'c>> {
+        let cell = self.subcells()?.get(subkey)?;
         value_of(cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules))
             .filter(|_| self.shows_cells())
     }
 
-    /// The cells in the footprint that have a value, by subkey.
+    /// The cells in the footprint that have a value, by subkey. The request needs the footprint `All` or `Subkeys`.
     pub fn all(&self) -> impl Iterator<Item = (&'c Bytes, Value<'c>)> + use<'c> {
+        self.check_read(Read::All);
+        // A transaction also loads the cells of its other requests.
+        let mut undeclared = BTreeSet::new();
+        for subkey in self.subcells().into_iter().flat_map(Subcells::keys) {
+            if !self.allows(Read::Subkey(subkey)) {
+                undeclared.insert(subkey);
+            }
+        }
+        self.loaded().filter(move |(subkey, _)| !undeclared.contains(subkey))
+    }
+
+    fn loaded(&self) -> impl Iterator<Item = (&'c Bytes, Value<'c>)> + use<'c> {
         let (cells, now_ms) = (self.subcells().filter(|_| self.shows_cells()), self.now_ms);
         let rules = self.rules.map(|rules| rules as &dyn Rules);
         cells
@@ -219,9 +256,6 @@ impl<'c> Cells<'c> {
     }
 
     /// As [`Cells::expire`], for the value at a subkey.
-    ///
-    /// # Panics
-    /// As [`Cells::at`].
     pub fn expire_at(&mut self, subkey: impl Into<Bytes>, expires_at: Option<u64>) {
         let subkey = subkey.into();
         let stored = self.at(&subkey).filter(|_| !self.is_deleted());
@@ -359,13 +393,13 @@ impl<'c> Cells<'c> {
     /// The value and its expiry, as the changes of the request have left them.
     fn pending(&self) -> Option<(Bytes, Option<u64>)> {
         match &self.change {
-            None => self.value().map(|value| (value.bytes.into_owned().into(), value.expires_at)),
+            None => self.stored().map(|value| (value.bytes.into_owned().into(), value.expires_at)),
             Some(
                 Change::Put { value, expires_at, .. } | Change::Clear { value: Some(value), expires_at },
             ) => Some((value.clone(), *expires_at)),
             Some(Change::Add(delta)) => {
-                let sum = self.integer().ok()?.unwrap_or(0).wrapping_add(*delta);
-                Some((sum.to_string().into(), self.value().and_then(|value| value.expires_at)))
+                let sum = self.stored_integer().ok()?.unwrap_or(0).wrapping_add(*delta);
+                Some((sum.to_string().into(), self.stored().and_then(|value| value.expires_at)))
             }
             Some(_) => None,
         }
@@ -373,13 +407,13 @@ impl<'c> Cells<'c> {
 
     fn intent_with_increment(&self) -> Box<Intent> {
         let before = self.pending().map(|(value, _)| value).filter(|value| !value.is_empty());
-        let increment = Intent { creates: self.value().is_none(), ..Intent::increment(before) };
+        let increment = Intent { creates: self.stored().is_none(), ..Intent::increment(before) };
         Box::new(self.intent().then(increment))
     }
 
     /// Adds to the value as the earlier changes of the request have left it.
     fn add_in_order(&mut self, delta: i64) {
-        let stored = self.value();
+        let stored = self.stored();
         match (&mut self.change, stored) {
             (Some(Change::Add(sum)), _) => *sum = sum.wrapping_add(delta),
             (Some(Change::Put { value, .. } | Change::Clear { value: Some(value), .. }), _) => {
@@ -407,7 +441,7 @@ impl<'c> Cells<'c> {
     }
 
     fn may_be_renewed(&self) -> bool {
-        self.value().is_none()
+        self.stored().is_none()
             && self.cell.is_expired(self.now_ms)
             && self.cell.siblings.iter().any(|sibling| sibling.content != Content::Tombstone)
     }
@@ -417,7 +451,7 @@ impl<'c> Cells<'c> {
             Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } => *expires_at,
             _ => None,
         };
-        let current = || self.value().and_then(|value| value.expires_at);
+        let current = || self.stored().and_then(|value| value.expires_at);
         self.change.as_ref().and_then(expiry).is_some_and(|at| current() != Some(at))
             || self
                 .beside
@@ -456,6 +490,7 @@ impl<'c> Cells<'c> {
             shard_revision: None,
             beside: None,
             rules: None,
+            guard: Guard::Off,
         }
     }
 
@@ -464,7 +499,7 @@ impl<'c> Cells<'c> {
     #[inline]
     pub fn kind(&self) -> Kind {
         match self.cell.kind() {
-            kind if kind == Kind::String || self.value().is_some() => kind,
+            kind if kind == Kind::String || self.stored().is_some() => kind,
             _ => Kind::String,
         }
     }
@@ -504,7 +539,7 @@ impl<'c> Cells<'c> {
     #[must_use]
     pub fn revision(&self) -> u64 {
         let last = || self.cell.context.iter().map(|dot| dot.counter).max();
-        let revision = self.value().and_then(|_| last()).unwrap_or(0);
+        let revision = self.stored().and_then(|_| last()).unwrap_or(0);
         // A write of the same transaction has no revision yet if that spans shards.
         revision.min(self.shard_revision.unwrap_or(u64::MAX))
     }
@@ -545,7 +580,8 @@ impl<'c> Cells<'c> {
         if self.is_partial && self.cell.context.is_empty() && self.change.is_none() {
             self.change = Some(Change::Remove { seen: None });
         } else if self.change.is_none()
-            && (self.has_stand_ins && self.value().is_none() || self.has_late_writes && self.may_be_renewed())
+            && (self.has_stand_ins && self.stored().is_none()
+                || self.has_late_writes && self.may_be_renewed())
         {
             self.remove();
         }
@@ -588,7 +624,7 @@ impl<'c> Cells<'c> {
     #[must_use]
     pub fn has_just_expired(&self) -> bool {
         let had_expired = |at_ms| self.cell.clone().expired(at_ms).is_some();
-        self.value().is_none()
+        self.stored().is_none()
             && had_expired(self.now_ms)
             && !had_expired(self.now_ms.saturating_sub(JUST_EXPIRED_MS))
     }

@@ -16,9 +16,9 @@ use crate::{BuiltIn, Cells, KeyEvent, Lookup, Query, RedisCommand, codec};
 /// How a request uses the cell of its key; it decides which messages the request costs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Changes nothing. Sees every write that was acknowledged before it.
+    /// Changes nothing, and fails if it tries to. Sees every write that was acknowledged before it.
     Read,
-    /// Changes the cell without a look at its value, so no read from other replicas precedes it.
+    /// Changes the cell without a look at its value, so no read from other replicas precedes it. Fails if it reads the value.
     BlindWrite,
     /// Reads before it writes. The first healthy replica of the key reads a quorum first.
     ReadModifyWrite,

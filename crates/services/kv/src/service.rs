@@ -38,6 +38,7 @@ impl Service for Kv {
     const NAME: &'static str = "kv";
     const BUILT_IN: BuiltIn<Request, Response> = BuiltIn {
         knows_kinds: true,
+        reads_in_blind_writes: true,
         is_deletion,
         ignores_value: |request| Self.ignores_value(request),
         expanded_bytes,

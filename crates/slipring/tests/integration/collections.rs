@@ -65,19 +65,20 @@ impl Service for Board {
     }
 
     fn execute(&self, _: &Context, request: Request, cells: &mut Cells<'_>) -> Response {
-        let found: Vec<_> = cells.found().collect();
-        match request {
-            Request::Fill(count) => {
-                (0..count).for_each(|n| cells.put_at(player(n), n.to_be_bytes().to_vec(), None))
-            }
-            Request::DropLast => found.iter().for_each(|(subkey, _)| cells.remove_at(Bytes::clone(subkey))),
-            Request::Top { .. } | Request::Rank(_) => {}
+        if let Request::Fill(count) = request {
+            (0..count).for_each(|n| cells.put_at(player(n), n.to_be_bytes().to_vec(), None));
+            return Response { scores: Vec::new(), next: None, count: 0, rank: None };
         }
+        let found: Vec<_> = cells.found().collect();
+        if matches!(request, Request::DropLast) {
+            found.iter().for_each(|(subkey, _)| cells.remove_at(Bytes::clone(subkey)));
+        }
+        let rank = if matches!(request, Request::Rank(_)) { cells.rank() } else { None };
         let scores = found
             .iter()
             .filter_map(|(_, score)| Some(u16::from_be_bytes(*score.bytes.first_chunk()?)))
             .collect();
-        Response { scores, next: cells.cursor(), count: cells.count(), rank: cells.rank() }
+        Response { scores, next: cells.cursor(), count: cells.count(), rank }
     }
 }
 

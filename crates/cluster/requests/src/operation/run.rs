@@ -3,6 +3,7 @@
 //! Invariant: a request that fails has withdrawn its changes. Its response counts before these are stored, so a lack of memory
 //! rejects it without effect.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -14,6 +15,7 @@ use slipring_replica::View;
 use slipring_service::{Access, Cells, Context, Service};
 
 use super::events::{Events, events_of};
+use crate::failure::with_service;
 
 const LARGE_RESPONSE_BYTES: usize = 32 * 1024;
 
@@ -66,15 +68,26 @@ impl CellRunner<'_> {
         }
         let execute = || {
             cells.follow(service);
-            let response = &*output.response.insert(service.execute(context, request.clone(), cells));
+            let access = match service.access(request) {
+                Access::BlindWrite if S::BUILT_IN.reads_in_blind_writes => Access::ReadModifyWrite,
+                access => access,
+            };
+            cells
+                .guarded(access, |cells| {
+                    output.response = Some(service.execute(context, request.clone(), cells))
+                })
+                .map_err(|error| with_service(error, S::NAME))?;
             let selected = self.view.layout.key_events();
             if selected.are_on()
-                && (service.access(request) != Access::Read || selected.has(EventClass::Missing))
+                && (access != Access::Read || selected.has(EventClass::Missing))
+                && let Some(response) = &output.response
             {
                 output.events = Some(events_of(service, (self.bucket, name), (request, response), cells));
+                cells.check_changes(access).map_err(|error| with_service(error, S::NAME))?;
             }
+            Ok(())
         };
-        contain(S::NAME, execute).inspect_err(|_| cells.withdraw())?;
+        contain(S::NAME, execute).flatten().inspect_err(|_| cells.withdraw())?;
         if let Some(changes) = self.changes {
             // If the clocks of the nodes disagree, none of them may decide when a value expires. A shard has its own clock.
             if cells.sets_expiry() && !cells.is_strong() {
@@ -154,11 +167,15 @@ impl<'r> ChangeMemory<'r> {
 /// Runs a service. If it panics, only its request fails.
 #[inline(always)]
 pub(crate) fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(service))
+    catch_unwind(AssertUnwindSafe(run)).map_err(|payload| panicked(service, payload))
 }
 
 #[cold]
-fn panicked(service: &str) -> Error {
+fn panicked(service: &str, payload: Box<dyn Any + Send>) -> Error {
+    // A read outside of the footprint unwinds with its error.
+    if let Ok(error) = payload.downcast() {
+        return with_service(*error, service);
+    }
     let message = format!(
         "the service \"{service}\" panicked, and nothing was changed; the log of the node has the panic's message"
     );

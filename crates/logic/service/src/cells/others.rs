@@ -6,6 +6,7 @@ use std::mem::take;
 use bytes::Bytes;
 use slipring_model::record_name;
 
+use super::declared::reject;
 use super::{Cells, Change, Subcells};
 use crate::cell::{Kind, Write};
 
@@ -15,15 +16,19 @@ pub(super) type Others<'c> = BTreeMap<Bytes, Cells<'c>>;
 impl<'c> Cells<'c> {
     /// Another key in the footprint of the request. Its value can be read and changed, but it has no values at subkeys.
     ///
-    /// # Panics
-    /// The footprint of the request does not have the key. The request fails then.
+    /// The request fails if its footprint does not have the key.
     pub fn other(&mut self, key: &[u8]) -> &mut Self {
-        let (rules, name) = (self.rules, record_name::of_key(key));
+        let name = record_name::of_key(key);
         let other = self.beside.as_mut().and_then(|beside| {
             beside.others.get_mut(beside.moved_names.get(&*name).map_or(&*name, |moved| moved))
         });
-        let other = other.expect("a request uses only keys in its footprint");
-        other.rules = rules;
+        let Some(other) = other else {
+            reject(
+                "used a key that its request has not named; return it in `Footprint::Keys` from `Service::footprint`",
+            )
+        };
+        other.rules = self.rules;
+        other.guard = self.guard;
         other
     }
 }

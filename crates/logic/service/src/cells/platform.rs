@@ -74,7 +74,7 @@ impl<'c> Cells<'c> {
             let sort_key = rules.sort_key_of(subkey, &value.bytes)?;
             (sort_key >= search.from).then_some((sort_key, subkey))
         };
-        let mut places: Vec<(Bytes, &'c Bytes)> = self.all().filter_map(place).collect();
+        let mut places: Vec<(Bytes, &'c Bytes)> = self.loaded().filter_map(place).collect();
         places.sort_unstable();
         let is_known = |(sort_key, subkey): &&(Bytes, &Bytes)| {
             until.is_none_or(|(last, last_subkey)| (sort_key, *subkey) <= (last, last_subkey))
@@ -98,7 +98,7 @@ impl<'c> Cells<'c> {
         let place = |(subkey, value): (&Bytes, Value<'_>)| {
             Some((rules.sort_key_of(subkey, &value.bytes)?, subkey.clone()))
         };
-        let places = self.all().filter_map(place).collect();
+        let places = self.loaded().filter_map(place).collect();
         self.show(query.answer(places));
     }
 
@@ -164,7 +164,7 @@ impl<'c> Cells<'c> {
             (Some(intent), _) => intent.clone(),
             (None, None) => Intent::default(),
             (None, Some(Change::Add(_))) => {
-                let before = self.value().map(|value| Bytes::from(value.bytes.into_owned()));
+                let before = self.stored().map(|value| Bytes::from(value.bytes.into_owned()));
                 Intent { creates: before.is_none(), ..Intent::increment(before) }
             }
             (None, Some(_)) => Intent::overwrite(),
@@ -188,7 +188,7 @@ impl<'c> Cells<'c> {
     #[must_use]
     pub fn has_increments_beyond(&self, seen: &VersionVector) -> bool {
         let mut sums = self.cell.siblings.iter().filter(|sibling| matches!(sibling.content, Content::Sum(_)));
-        sums.any(|sum| !seen.covers(sum.dot)) && self.value().is_some()
+        sums.any(|sum| !seen.covers(sum.dot)) && self.stored().is_some()
     }
 
     /// Whether the key has only an empty header left. The request must see all its cells.
@@ -211,7 +211,7 @@ impl<'c> Cells<'c> {
         let is_absent = match &self.change {
             Some(Change::Remove { .. } | Change::Clear { value: None, .. } | Change::End) => true,
             Some(_) => false,
-            None => self.value().is_none(),
+            None => self.stored().is_none(),
         };
         // Planted bug: the removal of the last visible member also removes members that are still on their way.
         let is_clearing = matches!(self.change, Some(Change::Clear { .. })) && !planted("LastRemovalClears");
@@ -259,7 +259,7 @@ impl<'c> Cells<'c> {
     pub fn into_changes(mut self) -> (Option<Change>, BTreeMap<Bytes, Change>) {
         let Some(beside) = self.beside.take() else { return (self.change, BTreeMap::new()) };
         let Beside { mut changes, has_written, .. } = *beside;
-        let value = self.value();
+        let value = self.stored();
         let shows_cells = self.shows_cells();
         if !shows_cells || self.is_deleted() {
             // No old cell is left to delete, and a deletion must not create the key.
@@ -298,7 +298,7 @@ impl Cells<'_> {
     #[must_use]
     #[inline]
     pub fn is_queue(&self) -> bool {
-        self.cell.is_queue() && self.value().is_some()
+        self.cell.is_queue() && self.stored().is_some()
     }
 
     /// Whether the request has written the header of a queue. Its key counts as having cells, even without a message.

@@ -252,12 +252,8 @@ impl TransactionItem {
             (Some(transaction), steps) => (&transaction.conditions, steps),
             (None, steps) => {
                 let step = steps.first_mut().expect("a single request has a step");
-                let (name, service) = (step.key().clone(), step.service());
-                proposal.run_one((position, &name), |context, cells| {
-                    run(step.as_mut(), context, cells)?;
-                    // A service that changes a subkey outside of its footprint must fail here, and not stop the shard.
-                    contain(service, || _ = cells.header_change())
-                })?;
+                let name = step.key().clone();
+                proposal.run_one((position, &name), |context, cells| run(step.as_mut(), context, cells))?;
                 return Ok(Progress::Done);
             }
         };

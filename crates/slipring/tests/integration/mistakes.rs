@@ -1,0 +1,87 @@
+//! Ordinary mistakes of a program. Each is an error without effect, and the node goes on.
+
+use serde::{Deserialize, Serialize};
+use slipring::prelude::*;
+
+struct Cart;
+
+static CART: Cart = Cart;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Request {
+    Fill,
+    Total,
+    WriteInRead,
+    ReadInBlindWrite,
+    AllWithoutFootprint,
+    UndeclaredRead,
+    UndeclaredWrite,
+    SubkeyOfOtherKey,
+}
+
+impl Service for Cart {
+    type Request = Request;
+    type Response = i64;
+
+    const NAME: &'static str = "cart";
+
+    fn access(&self, request: &Request) -> Access {
+        match request {
+            Request::Total | Request::WriteInRead => Access::Read,
+            Request::ReadInBlindWrite => Access::BlindWrite,
+            _ => Access::ReadModifyWrite,
+        }
+    }
+
+    fn footprint(&self, request: &Request) -> Footprint {
+        match request {
+            Request::Fill => Footprint::Subkeys(vec!["tea".into()]),
+            Request::SubkeyOfOtherKey => Footprint::Keys(vec!["{ada}other".into()]),
+            _ => Footprint::Header,
+        }
+    }
+
+    fn execute(&self, _: &Context, request: Request, cells: &mut Cells<'_>) -> i64 {
+        if !matches!(request, Request::Total) {
+            cells.add(1);
+        }
+        match request {
+            Request::Fill | Request::UndeclaredWrite => cells.put_at("tea", "5", None),
+            Request::AllWithoutFootprint => _ = cells.all(),
+            Request::UndeclaredRead => _ = cells.at(b"tea"),
+            Request::SubkeyOfOtherKey => cells.other(b"{ada}other").put_at("tea", "5", None),
+            _ => {}
+        }
+        cells.integer().ok().flatten().unwrap_or(0)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mistake_of_a_service_fails_only_its_request() -> Result<(), Error> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::builder(folder.path()).service(&CART).start().await.expect("it starts");
+    for (name, preset) in [("quorum", BucketPolicy::durable()), ("strong", BucketPolicy::strong())] {
+        let carts = node.create_bucket(name, BucketPolicy { service: "cart".to_owned(), ..preset }).await?;
+        carts.call(&CART, "{ada}", Request::Fill).await?;
+        for (request, advice) in [
+            (Request::WriteInRead, "in a read"),
+            (Request::ReadInBlindWrite, "in a blind write"),
+            (Request::AllWithoutFootprint, "`Footprint::All`"),
+            (Request::UndeclaredRead, "`Service::footprint`"),
+            (Request::UndeclaredWrite, "`Service::footprint`"),
+            (Request::SubkeyOfOtherKey, "another key"),
+        ] {
+            let alone = carts.call(&CART, "{ada}", request).await;
+            let mut transaction = carts.transaction();
+            let _fill = transaction.add(&CART, "{ada}".into(), Request::Fill);
+            let together = transaction.add(&CART, "{ada}".into(), request);
+            transaction.run();
+            for result in [alone, together.await] {
+                let error = result.expect_err(advice).to_string();
+                assert!(error.contains(advice) && error.contains("\"cart\""), "{name}, {request:?}: {error}");
+            }
+            assert_eq!(carts.call(&CART, "{ada}", Request::Total).await, Ok(1), "{name}, {request:?}");
+        }
+    }
+    node.shutdown().await
+}

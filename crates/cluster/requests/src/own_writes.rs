@@ -147,7 +147,7 @@ impl Service for Reconciliation {
     type Response = ();
 
     const NAME: &'static str = "reconciliation";
-    const BUILT_IN: BuiltIn<(), ()> = BuiltIn { on_demand: Some(|(), _| Ok(())), ..BuiltIn::NONE };
+    const BUILT_IN: BuiltIn<(), ()> = BuiltIn { on_demand: Some(|(), _| Ok(())), ..BuiltIn::PLAIN };
 
     fn access(&self, (): &()) -> Access {
         Access::ReadModifyWrite

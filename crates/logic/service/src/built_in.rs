@@ -12,6 +12,8 @@ type OnDemand<Request, Response> = fn(&Request, &Keyspace<'_>) -> Result<Respons
 
 /// The properties of a service that depend on the insides of the node.
 pub struct BuiltIn<Request, Response> {
+    /// Whether postcard is known to carry all its requests and responses, so that no sender has to check that.
+    pub has_plain_types: bool,
     /// Another service, such as `kv`. This service also runs in the strong buckets of that one, on the same keys.
     pub shares: Option<&'static str>,
     /// Whether the service tells strings from collections by [`Cells::kind`](crate::Cells::kind). If not, its requests on a
@@ -35,6 +37,7 @@ pub struct BuiltIn<Request, Response> {
 impl<Request, Response> BuiltIn<Request, Response> {
     /// Those of a program's service.
     pub const NONE: Self = Self {
+        has_plain_types: false,
         shares: None,
         knows_kinds: false,
         reads_in_blind_writes: false,
@@ -43,4 +46,7 @@ impl<Request, Response> BuiltIn<Request, Response> {
         ignores_value: |_| false,
         expanded_bytes: |_| 0,
     };
+
+    /// Those that all built-in services have.
+    pub const PLAIN: Self = Self { has_plain_types: true, ..Self::NONE };
 }

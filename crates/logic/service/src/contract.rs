@@ -224,8 +224,11 @@ pub trait Service: Send + Sync + 'static {
     /// Encodes a request for another node, and appends it to `bytes`.
     ///
     /// # Errors
-    /// `Invalid` if the request has no binary form.
+    /// `Invalid` if serde cannot write the request, or read it back.
     fn encode_request(&self, request: &Self::Request, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        if const { Self::BUILT_IN.has_plain_types } {
+            return codec::encode_plain_request(Self::NAME, request, bytes);
+        }
         codec::encode_request(Self::NAME, request, bytes)
     }
 
@@ -234,15 +237,21 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// `Invalid` if the bytes are not a request that this version reads whole. Another node may then run it.
     fn decode_request(&self, bytes: Bytes) -> Result<Self::Request, Error> {
+        if const { Self::BUILT_IN.has_plain_types } {
+            return codec::decode_plain_request(Self::NAME, &bytes);
+        }
         codec::decode_request(Self::NAME, &bytes)
     }
 
     /// Encodes a response for another node, and appends it to `bytes`.
     ///
     /// # Errors
-    /// `Invalid` if the response has no binary form.
+    /// `Invalid` if serde cannot write the response, or read it back.
     fn encode_response(&self, response: &Self::Response, bytes: &mut Vec<u8>) -> Result<(), Error> {
-        codec::encode(Self::NAME, response, bytes)
+        if const { Self::BUILT_IN.has_plain_types } {
+            return codec::encode(Self::NAME, response, bytes);
+        }
+        codec::encode_response(Self::NAME, response, bytes)
     }
 
     /// Decodes a response from another node.
@@ -250,7 +259,10 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// `Invalid` if the bytes are not a response that this version supports.
     fn decode_response(&self, bytes: Bytes) -> Result<Self::Response, Error> {
-        codec::decode(Self::NAME, &bytes)
+        if const { Self::BUILT_IN.has_plain_types } {
+            return codec::decode(Self::NAME, &bytes);
+        }
+        codec::decode_response(Self::NAME, &bytes)
     }
 }
 

@@ -26,7 +26,7 @@ impl Service for Catalog {
 
     const NAME: &'static str = "blobs";
     const NEEDS: Consistency = Consistency::Linearizable;
-    const BUILT_IN: BuiltIn<Call, Answer> = BuiltIn { on_demand: Some(answer), ..BuiltIn::NONE };
+    const BUILT_IN: BuiltIn<Call, Answer> = BuiltIn { on_demand: Some(answer), ..BuiltIn::PLAIN };
 
     fn access(&self, call: &Call) -> Access {
         if call.0.is_read() { Access::Read } else { Access::ReadModifyWrite }

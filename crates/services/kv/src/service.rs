@@ -42,7 +42,7 @@ impl Service for Kv {
         is_deletion,
         ignores_value: |request| Self.ignores_value(request),
         expanded_bytes,
-        ..BuiltIn::NONE
+        ..BuiltIn::PLAIN
     };
 
     #[inline(always)]

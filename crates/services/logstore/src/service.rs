@@ -24,7 +24,7 @@ impl Service for LogStore {
 
     const NAME: &'static str = "audit-logs";
     const NEEDS: Consistency = Consistency::Linearizable;
-    const BUILT_IN: BuiltIn<Call, Reply> = BuiltIn { on_demand: Some(reply), ..BuiltIn::NONE };
+    const BUILT_IN: BuiltIn<Call, Reply> = BuiltIn { on_demand: Some(reply), ..BuiltIn::PLAIN };
 
     fn access(&self, call: &Call) -> Access {
         match call.request {

@@ -27,7 +27,7 @@ impl Service for Queues {
     const NAME: &'static str = "queue";
     const BUCKET: Option<&'static str> = Some(Self::OWN_BUCKET);
     const NEEDS: Consistency = Consistency::Linearizable;
-    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::NONE };
+    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::PLAIN };
 
     fn access(&self, request: &Request) -> Access {
         if matches!(request, Request::Stats) { Access::Read } else { Access::ReadModifyWrite }

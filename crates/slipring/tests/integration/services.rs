@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use slipring::prelude::*;
 use slipring_core::host::member;
 use slipring_example_scores::{Request, SCORES};
@@ -64,32 +65,32 @@ impl Service for Fragile {
     }
 }
 
-/// Has responses without a JSON form and without a form for other nodes.
+/// Has requests and responses that postcard cannot carry. Its responses have no JSON form either.
 struct Flat;
 
 static FLAT: Flat = Flat;
 
-#[derive(Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct FlatResponse {
     #[serde(flatten)]
-    rest: BTreeMap<String, u8>,
+    rest: Value,
     pairs: BTreeMap<(u8, u8), u8>,
 }
 
 impl Service for Flat {
-    type Request = ();
+    type Request = Value;
     type Response = FlatResponse;
 
     const NAME: &'static str = "flat";
     const NEEDS: Consistency = Consistency::Eventual;
 
-    fn access(&self, _request: &()) -> Access {
+    fn access(&self, _request: &Value) -> Access {
         Access::ReadModifyWrite
     }
 
-    fn execute(&self, _context: &Context, _request: (), cells: &mut Cells<'_>) -> FlatResponse {
+    fn execute(&self, _context: &Context, rest: Value, cells: &mut Cells<'_>) -> FlatResponse {
         cells.put("changed", None);
-        FlatResponse { rest: BTreeMap::new(), pairs: [((1, 2), 3)].into() }
+        FlatResponse { rest, pairs: [((1, 2), 3)].into() }
     }
 }
 
@@ -400,18 +401,12 @@ async fn nodes_without_a_service_leave_its_requests_to_others() {
     let refused = ask(without.http_address(), &post("/v1/services/scores/scores/ada", "\"Best\"")).await;
     assert!(refused.starts_with("HTTP/1.1 400") && refused.contains("it runs blobs, kv"), "{refused}");
 
-    let mut unknown = 0;
     for key in 0..50 {
-        if let Err(error) = flat.call(&FLAT, format!("key {key}"), ()).await {
-            assert!(
-                error.kind == ErrorKind::OutcomeUnknown && error.message.contains("`flatten`"),
-                "{error}"
-            );
-            unknown += 1;
-        }
+        let request = json!({ "key": key, "list": [null, -1.5, "text", { "deep": true }] });
+        let response = flat.call(&FLAT, format!("key {key}"), request.clone()).await;
+        assert_eq!(response, Ok(FlatResponse { rest: request, pairs: [((1, 2), 3)].into() }));
     }
-    assert!(unknown > 0, "another node ran some of the requests");
-    let shapeless = ask(first.http_address(), &post("/v1/services/flat/flat/a", "null")).await;
+    let shapeless = ask(first.http_address(), &post("/v1/services/flat/flat/a", "{}")).await;
     assert!(shapeless.contains("flat") && !shapeless.starts_with("HTTP/1.1 200"), "{shapeless}");
     for node in [&first, &second, &without] {
         let bucket = node.bucket("default").expect("it exists");

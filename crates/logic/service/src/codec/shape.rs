@@ -12,11 +12,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 type Done = Result<(), std::fmt::Error>;
 
-pub(super) fn fingerprint(value: &impl Serialize) -> [u8; 4] {
+/// Returns `None` if the value cannot be written, or leaves a field out. Its postcard would then be read as another value.
+pub(super) fn fingerprint(value: &impl Serialize) -> Option<[u8; 4]> {
     let mut marks = Marks::new();
-    // A value that fails has no binary form either, which its encoding reports.
-    let _has_failed = value.serialize(Place { marks: &mut marks, path: 0, fields: 0 }).is_err();
-    (marks.into_iter().fold(0, u64::wrapping_add) as u32).to_le_bytes()
+    value.serialize(Place { marks: &mut marks, path: 0, fields: 0 }).ok()?;
+    Some((marks.into_iter().fold(0, u64::wrapping_add) as u32).to_le_bytes())
 }
 
 /// The distinct hashes of the places in a value, each with its kind. The type limits their number.
@@ -179,7 +179,7 @@ impl Serializer for Place<'_> {
 }
 
 macro_rules! compounds {
-    ($($name:ident: $($method:ident($($key:ident)?) => $visit:ident($($argument:expr)?))+;)+) => {$(
+    ($($name:ident: $($method:ident($($key:ident)?) => $visit:ident($($argument:expr)?))+ $(, $skip:ident)?;)+) => {$(
         impl $name for Place<'_> {
             type Ok = ();
             type Error = std::fmt::Error;
@@ -187,6 +187,10 @@ macro_rules! compounds {
             $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Done {
                 self.$visit($($argument,)? value)
             })+
+
+            $(fn $skip(&mut self, _: &'static str) -> Done {
+                Err(std::fmt::Error)
+            })?
 
             fn end(self) -> Done {
                 Ok(())
@@ -202,6 +206,6 @@ compounds! {
     SerializeTuple: serialize_element() => element();
     SerializeTupleStruct: serialize_field() => field("");
     SerializeTupleVariant: serialize_field() => field("");
-    SerializeStruct: serialize_field(name) => field(name);
-    SerializeStructVariant: serialize_field(name) => field(name);
+    SerializeStruct: serialize_field(name) => field(name), skip_field;
+    SerializeStructVariant: serialize_field(name) => field(name), skip_field;
 }

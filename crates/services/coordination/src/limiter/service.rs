@@ -1,7 +1,7 @@
 //! The service, its requests and its responses.
 
 use serde::{Deserialize, Serialize};
-use slipring_service::{Access, Cells, Consistency, Context, RedisCommand, Service};
+use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, RedisCommand, Service};
 
 use crate::limiter::judge::{self, Verdict};
 use crate::limiter::ledger::Ledger;
@@ -62,6 +62,7 @@ impl Service for Limiter {
     const BUCKET: Option<&'static str> = Some(Self::OWN_BUCKET);
     const NEEDS: Consistency = Consistency::Quorum;
     const READS_SIBLINGS: bool = true;
+    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn::PLAIN;
 
     fn access(&self, request: &Request) -> Access {
         match request {

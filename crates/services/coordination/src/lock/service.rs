@@ -26,7 +26,7 @@ impl Service for Locks {
     const NAME: &'static str = "lock";
     const BUCKET: Option<&'static str> = Some(Self::OWN_BUCKET);
     const NEEDS: Consistency = Consistency::Linearizable;
-    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::NONE };
+    const BUILT_IN: BuiltIn<Request, Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::PLAIN };
 
     fn access(&self, request: &Request) -> Access {
         match request {

@@ -21,7 +21,7 @@ impl Service for TxnService {
 
     const NAME: &'static str = "txn";
     const NEEDS: Consistency = Consistency::Linearizable;
-    const BUILT_IN: BuiltIn<Request, Self::Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::NONE };
+    const BUILT_IN: BuiltIn<Request, Self::Response> = BuiltIn { shares: Some("kv"), ..BuiltIn::PLAIN };
 
     fn access(&self, request: &Request) -> Access {
         let only_reads = request.0.operations().all(|operation| operation.action == Action::Get);

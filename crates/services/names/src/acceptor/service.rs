@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 
 use crate::{Register, Response};
 use bytes::Bytes;
-use slipring_service::{Access, Cells, Consistency, Context, Footprint, Service};
+use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, Footprint, Service};
 
 use crate::acceptor::claim::Claim;
 use crate::acceptor::gate::Gate;
@@ -35,6 +35,7 @@ impl Service for Acceptor {
 
     const NAME: &'static str = "unique-names";
     const NEEDS: Consistency = Consistency::Linearizable;
+    const BUILT_IN: BuiltIn<Call, Reply> = BuiltIn::PLAIN;
 
     fn access(&self, call: &Call) -> Access {
         match call.request {

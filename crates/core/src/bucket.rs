@@ -10,7 +10,7 @@ use slipring_apps::kv::{Condition, Expiry, Request, Response};
 use slipring_apps::txn::{self, Outcome, TXN, Txn};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::{BucketWatch, CallOptions, Internals, Watch, WatchCursor, Watched};
-use slipring_service::Service;
+use slipring_service::{IntoBytes, Service};
 
 use crate::transaction::Transaction;
 
@@ -59,11 +59,11 @@ impl Bucket {
     pub async fn call<S: Service>(
         &self,
         service: &'static S,
-        key: impl Into<Bytes>,
+        key: impl IntoBytes,
         request: S::Request,
     ) -> Result<S::Response, Error> {
         Internals::of(&self.node)
-            .call_with_ttl(service, self.id, key.into(), request, self.options, None)
+            .call_with_ttl(service, self.id, key.into_bytes(), request, self.options, None)
             .await
     }
 
@@ -139,17 +139,17 @@ impl Bucket {
     /// Those of [`Bucket::watch`]. `Conflict` if the cursor is of another number of shards.
     pub async fn watch_all(
         &self,
-        prefix: impl Into<Bytes>,
+        prefix: impl IntoBytes,
         after: Option<WatchCursor>,
     ) -> Result<BucketWatch, Error> {
-        self.node.watch_all(self.id, prefix.into(), after).await
+        self.node.watch_all(self.id, prefix.into_bytes(), after).await
     }
 
     /// Returns the value of a key.
     ///
     /// # Errors
     /// Those of every method.
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
+    pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>, Error> {
         let response = self.call(&KV, key, Request::Get).await?;
         if response.is_of_queue() && self.is_strong() {
             return Err(refusal(&Response::OTHER_KIND));
@@ -164,8 +164,8 @@ impl Bucket {
     ///
     /// # Errors
     /// `Invalid` if the value is too large, and those of every method.
-    pub async fn set(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), Error> {
-        self.write(key.into(), value.into(), Expiry::Default, Condition::Always).await.map(drop)
+    pub async fn set(&self, key: impl IntoBytes, value: impl IntoBytes) -> Result<(), Error> {
+        self.write(key.into_bytes(), value.into_bytes(), Expiry::Default, Condition::Always).await.map(drop)
     }
 
     /// Writes a value that expires after `ttl`.
@@ -174,21 +174,24 @@ impl Bucket {
     /// Those of [`Self::set`].
     pub async fn set_for(
         &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
+        key: impl IntoBytes,
+        value: impl IntoBytes,
         ttl: Duration,
     ) -> Result<(), Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let start_ms = self.node.wall_ms();
         let request = Request::Set {
-            value: value.into(),
+            value: value.into_bytes(),
             expiry: Expiry::At(start_ms.saturating_add(ttl_ms)),
             condition: Condition::Always,
             returns_previous: false,
             seen: None,
         };
         let node = Internals::of(&self.node);
-        match node.call_with_ttl(&KV, self.id, key.into(), request, self.options, Some(start_ms)).await? {
+        match node
+            .call_with_ttl(&KV, self.id, key.into_bytes(), request, self.options, Some(start_ms))
+            .await?
+        {
             Response::Written { .. } => Ok(()),
             other => Err(refusal(&other)),
         }
@@ -198,12 +201,8 @@ impl Bucket {
     ///
     /// # Errors
     /// Those of [`Self::set`].
-    pub async fn replace(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Result<Option<Bytes>, Error> {
-        let (value, expiry, condition) = (value.into(), Expiry::Default, Condition::Always);
+    pub async fn replace(&self, key: impl IntoBytes, value: impl IntoBytes) -> Result<Option<Bytes>, Error> {
+        let (value, expiry, condition) = (value.into_bytes(), Expiry::Default, Condition::Always);
         let request = Request::Set { value, expiry, condition, returns_previous: true, seen: None };
         match self.call(&KV, key, request).await? {
             Response::Written { previous, .. } => Ok(previous),
@@ -217,8 +216,8 @@ impl Bucket {
     ///
     /// # Errors
     /// Those of [`Self::set`].
-    pub async fn set_if_absent(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<bool, Error> {
-        self.write(key.into(), value.into(), Expiry::Default, Condition::IfAbsent).await
+    pub async fn set_if_absent(&self, key: impl IntoBytes, value: impl IntoBytes) -> Result<bool, Error> {
+        self.write(key.into_bytes(), value.into_bytes(), Expiry::Default, Condition::IfAbsent).await
     }
 
     /// Writes a value as [`Self::set`] does, if the key has the value `expected`. Returns whether it has written.
@@ -229,18 +228,24 @@ impl Bucket {
     /// Those of [`Self::set`].
     pub async fn compare_and_set(
         &self,
-        key: impl Into<Bytes>,
-        expected: impl Into<Bytes>,
-        value: impl Into<Bytes>,
+        key: impl IntoBytes,
+        expected: impl IntoBytes,
+        value: impl IntoBytes,
     ) -> Result<bool, Error> {
-        self.write(key.into(), value.into(), Expiry::Default, Condition::IfEquals(expected.into())).await
+        self.write(
+            key.into_bytes(),
+            value.into_bytes(),
+            Expiry::Default,
+            Condition::IfEquals(expected.into_bytes()),
+        )
+        .await
     }
 
     /// Deletes a value and returns it, as the coordinator saw it.
     ///
     /// # Errors
     /// Those of every method.
-    pub async fn take(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
+    pub async fn take(&self, key: impl IntoBytes) -> Result<Option<Bytes>, Error> {
         match self.call(&KV, key, Request::Take).await? {
             Response::Value(found) => Ok(found.map(|found| found.value)),
             other => Err(refusal(&other)),
@@ -265,7 +270,7 @@ impl Bucket {
     ///
     /// # Errors
     /// Those of every method.
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, Error> {
+    pub async fn delete(&self, key: impl IntoBytes) -> Result<bool, Error> {
         match self.call(&KV, key, Request::Delete { seen: None }).await? {
             Response::Written { done, .. } => Ok(done),
             other => Err(refusal(&other)),
@@ -277,7 +282,7 @@ impl Bucket {
     ///
     /// # Errors
     /// `Invalid` if the value is not an integer or the sum exceeds 64 bits, and those of every method.
-    pub async fn add(&self, key: impl Into<Bytes>, delta: i64) -> Result<i64, Error> {
+    pub async fn add(&self, key: impl IntoBytes, delta: i64) -> Result<i64, Error> {
         match self.call(&KV, key, Request::Add { delta }).await? {
             Response::Integer(sum) => Ok(sum),
             other => Err(refusal(&other)),
@@ -288,7 +293,7 @@ impl Bucket {
     ///
     /// # Errors
     /// `Invalid` if the value is not JSON of this type, and those of every method.
-    pub async fn get_json<T: DeserializeOwned>(&self, key: impl Into<Bytes>) -> Result<Option<T>, Error> {
+    pub async fn get_json<T: DeserializeOwned>(&self, key: impl IntoBytes) -> Result<Option<T>, Error> {
         let Some(value) = self.get(key).await? else { return Ok(None) };
         let decoded = serde_json::from_slice(&value).map_err(|error| not_json("the value", &error))?;
         Ok(Some(decoded))
@@ -298,7 +303,7 @@ impl Bucket {
     ///
     /// # Errors
     /// `Invalid` if the value has no JSON form, and those of [`Self::set`].
-    pub async fn set_json<T: Serialize + Sync>(&self, key: impl Into<Bytes>, value: &T) -> Result<(), Error> {
+    pub async fn set_json<T: Serialize + Sync>(&self, key: impl IntoBytes, value: &T) -> Result<(), Error> {
         let encoded = serde_json::to_vec(value).map_err(|error| not_json("the new value", &error))?;
         self.set(key, encoded).await
     }
@@ -320,4 +325,10 @@ fn refusal(response: &Response) -> Error {
         other => format!("unexpected response {other:?}; please report this bug"),
     };
     Error::new(ErrorKind::Invalid, format!("{message}; nothing was changed"))
+}
+
+impl std::fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Bucket").field("id", &self.id).field("options", &self.options).finish_non_exhaustive()
+    }
 }

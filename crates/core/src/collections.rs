@@ -26,38 +26,38 @@
 //! Each method fails with `Invalid` if its key has another kind, if its reply would have more than 72 MiB, or if the bucket has no
 //! such collections: lists need a strong bucket. Nothing is done then. The other errors are those of [`Bucket`].
 
-use bytes::Bytes;
 use slipring_apps::collections::Key;
 pub use slipring_apps::collections::{Hash, List, Page, Set, SortedSet};
+use slipring_service::IntoBytes;
 
 use crate::Bucket;
 
 impl Bucket {
     /// The hash at a key.
     #[must_use]
-    pub fn hash(&self, key: impl Into<Bytes>) -> Hash {
+    pub fn hash(&self, key: impl IntoBytes) -> Hash {
         Hash(self.key(key))
     }
 
     /// The set at a key. [`Bucket::set`] writes a string.
     #[must_use]
-    pub fn members(&self, key: impl Into<Bytes>) -> Set {
+    pub fn members(&self, key: impl IntoBytes) -> Set {
         Set(self.key(key))
     }
 
     /// The sorted set at a key.
     #[must_use]
-    pub fn sorted_set(&self, key: impl Into<Bytes>) -> SortedSet {
+    pub fn sorted_set(&self, key: impl IntoBytes) -> SortedSet {
         SortedSet(self.key(key))
     }
 
     /// The list at a key of this bucket, which must be strong.
     #[must_use]
-    pub fn list(&self, key: impl Into<Bytes>) -> List {
+    pub fn list(&self, key: impl IntoBytes) -> List {
         List(self.key(key))
     }
 
-    fn key(&self, key: impl Into<Bytes>) -> Key {
-        Key::local(&self.node, self.id, key.into(), self.options)
+    fn key(&self, key: impl IntoBytes) -> Key {
+        Key::local(&self.node, self.id, key.into_bytes(), self.options)
     }
 }

@@ -1,6 +1,5 @@
 //! What a program hears from its node: published messages, and changes of members and of its own partitions.
 
-use bytes::Bytes;
 use slipring_model::Error;
 pub use slipring_model::NodeId;
 pub use slipring_node::Received;
@@ -8,6 +7,7 @@ pub use slipring_node::events::{
     MemberEvent, MemberEvents, Partition, PartitionEvent, PartitionEvents, Subscription,
 };
 use slipring_node::{TopicKind, events};
+use slipring_service::IntoBytes;
 
 use crate::bucket::Bucket;
 use crate::node::Node;
@@ -20,8 +20,8 @@ impl Node {
     ///
     /// # Errors
     /// `Invalid` if the name or the message is too long, and `Unavailable` if the node has stopped. Nothing was sent.
-    pub async fn publish(&self, channel: impl Into<Bytes>, message: impl Into<Bytes>) -> Result<u64, Error> {
-        events::publish(self.member(), channel.into(), message.into()).await
+    pub async fn publish(&self, channel: impl IntoBytes, message: impl IntoBytes) -> Result<u64, Error> {
+        events::publish(self.member(), channel.into_bytes(), message.into_bytes()).await
     }
 
     /// Subscribes to channels, as Redis' `SUBSCRIBE` does.
@@ -41,9 +41,9 @@ impl Node {
     /// `Invalid` unless there are 1 to 1,000 names of at most 4096 bytes. `Overloaded` if the node has no memory for them.
     pub async fn subscribe(
         &self,
-        channels: impl IntoIterator<Item = impl Into<Bytes>>,
+        channels: impl IntoIterator<Item = impl IntoBytes>,
     ) -> Result<Subscription, Error> {
-        let names = channels.into_iter().map(Into::into).collect();
+        let names = channels.into_iter().map(IntoBytes::into_bytes).collect();
         events::subscribe(self.member(), TopicKind::Channel, names).await
     }
 
@@ -54,9 +54,9 @@ impl Node {
     /// Those of [`Node::subscribe`].
     pub async fn subscribe_patterns(
         &self,
-        patterns: impl IntoIterator<Item = impl Into<Bytes>>,
+        patterns: impl IntoIterator<Item = impl IntoBytes>,
     ) -> Result<Subscription, Error> {
-        let names = patterns.into_iter().map(Into::into).collect();
+        let names = patterns.into_iter().map(IntoBytes::into_bytes).collect();
         events::subscribe(self.member(), TopicKind::Pattern, names).await
     }
 

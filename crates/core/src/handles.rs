@@ -1,7 +1,5 @@
 //! The handles for locks and queues, in their own buckets or in a strong bucket of the program, and for unique names, audit logs and blobs.
 
-use bytes::Bytes;
-#[cfg(feature = "blobs")]
 use slipring_apps::blobs::{BlobBucket, Blobs};
 #[cfg(feature = "federation")]
 use slipring_apps::federation::{Federation, federation_of};
@@ -12,6 +10,8 @@ use slipring_apps::logs::{Log, Logs};
 use slipring_apps::names::Names;
 use slipring_apps::queue::{Queue, Queues, queue_at};
 use slipring_model::Error;
+#[cfg(feature = "blobs")]
+use slipring_service::IntoBytes;
 
 use crate::{Bucket, Node};
 
@@ -42,8 +42,8 @@ impl Node {
     ///
     /// # Errors
     /// `Unavailable`: the bucket is missing, and the layout group has no majority.
-    pub async fn lock(&self, name: impl Into<Bytes>) -> Result<Lock, Error> {
-        Ok(lock_at(self.member(), self.member().own_bucket::<Locks>().await?, name.into()))
+    pub async fn lock(&self, name: impl IntoBytes) -> Result<Lock, Error> {
+        Ok(lock_at(self.member(), self.member().own_bucket::<Locks>().await?, name.into_bytes()))
     }
 
     /// The queue with this name in the bucket `queues`. Creates that bucket if it is missing.
@@ -74,8 +74,8 @@ impl Node {
     ///
     /// # Errors
     /// `Unavailable`: the bucket is missing, and the layout group has no majority.
-    pub async fn queue(&self, name: impl Into<Bytes>) -> Result<Queue, Error> {
-        Ok(queue_at(self.member(), self.member().own_bucket::<Queues>().await?, name.into()))
+    pub async fn queue(&self, name: impl IntoBytes) -> Result<Queue, Error> {
+        Ok(queue_at(self.member(), self.member().own_bucket::<Queues>().await?, name.into_bytes()))
     }
 
     /// The names that are unique over all clusters of this node's federation. They also work in a single cluster.
@@ -198,13 +198,13 @@ impl Node {
 impl Bucket {
     /// The lock on a key of this bucket, which must be strong. See [`Node::lock`]. The options of [`Bucket::with`] do not apply.
     #[must_use]
-    pub fn lock(&self, name: impl Into<Bytes>) -> Lock {
-        lock_at(&self.node, self.id, name.into())
+    pub fn lock(&self, name: impl IntoBytes) -> Lock {
+        lock_at(&self.node, self.id, name.into_bytes())
     }
 
     /// The queue on a key of this bucket, which must be strong. See [`Node::queue`]. The options of [`Bucket::with`] do not apply.
     #[must_use]
-    pub fn queue(&self, name: impl Into<Bytes>) -> Queue {
-        queue_at(&self.node, self.id, name.into())
+    pub fn queue(&self, name: impl IntoBytes) -> Queue {
+        queue_at(&self.node, self.id, name.into_bytes())
     }
 }

@@ -102,6 +102,7 @@ pub use slipring_apps::regions::{Nearest, RemoteBucket};
 pub use slipring_model::{BucketPolicy, BucketSpec, Error, ErrorKind};
 pub use slipring_node::{BucketWatch, CallOptions, Changed, Watch, WatchCursor, Watched};
 pub use slipring_ring::Addresses;
+pub use slipring_service::IntoBytes;
 pub use transaction::Transaction;
 
 /// Large values, from [`Node::blobs`].

@@ -207,3 +207,9 @@ impl Node {
         self.0.lifecycle.stop().await
     }
 }
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("id", &self.0.node.id()).finish_non_exhaustive()
+    }
+}

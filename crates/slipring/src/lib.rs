@@ -43,9 +43,9 @@ mod guide {}
 
 pub use slipring_core::{
     Addresses, Bucket, BucketPolicy, BucketSpec, BucketWatch, Builder, CallOptions, Changed, ClusterStatus,
-    DatabaseNumber, Error, ErrorKind, Federation, FederationStatus, Holding, Lag, Lock, Message, Nearest,
-    NewMessage, Node, Queue, QueueStats, Receipt, RemoteBucket, Sent, StartError, Transaction, Watch,
-    WatchCursor, Watched, blobs, collections, discovery, events, logs, names, policy, prelude, scans,
+    DatabaseNumber, Error, ErrorKind, Federation, FederationStatus, Holding, IntoBytes, Lag, Lock, Message,
+    Nearest, NewMessage, Node, Queue, QueueStats, Receipt, RemoteBucket, Sent, StartError, Transaction,
+    Watch, WatchCursor, Watched, blobs, collections, discovery, events, logs, names, policy, prelude, scans,
     service, transport, txn,
 };
 

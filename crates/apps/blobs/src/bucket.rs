@@ -4,6 +4,7 @@ use bytes::Bytes;
 use slipring_catalog::{Answer, Attributes, Condition, Id, Info, Part, Request, Totals, Upload};
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::accounts::{KeyUse, Right, WriteScope, check, check_add, sees};
+use slipring_service::IntoBytes;
 
 use crate::catalog::{Records, current_actor};
 use crate::error::{BlobError, wrong_answer};
@@ -36,14 +37,14 @@ impl BlobBucket {
     }
 
     /// Stores a blob that is in memory.
-    pub async fn put(&self, name: impl Into<Bytes>, bytes: impl Into<Bytes>) -> Result<Info, BlobError> {
+    pub async fn put(&self, name: impl IntoBytes, bytes: impl IntoBytes) -> Result<Info, BlobError> {
         let mut writer = self.writer(name)?;
-        writer.write(bytes.into()).await?;
+        writer.write(bytes.into_bytes()).await?;
         writer.finish(Attributes::default(), Condition::None).await
     }
 
     /// Reads a whole blob into memory.
-    pub async fn get(&self, name: impl Into<Bytes>) -> Result<Option<Bytes>, BlobError> {
+    pub async fn get(&self, name: impl IntoBytes) -> Result<Option<Bytes>, BlobError> {
         let Some(blob) = self.open(name).await? else { return Ok(None) };
         let (mut reader, mut all) = (blob.read(0..u64::MAX), Vec::new());
         while let Some(bytes) = reader.next().await? {
@@ -53,14 +54,14 @@ impl BlobBucket {
     }
 
     /// Begins an upload of any size.
-    pub fn writer(&self, name: impl Into<Bytes>) -> Result<Writer, BlobError> {
+    pub fn writer(&self, name: impl IntoBytes) -> Result<Writer, BlobError> {
         let (name, scope) = self.added(name)?;
         Ok(Writer::new(self.0.clone(), name, None, scope))
     }
 
     /// The present blob with a name.
-    pub async fn open(&self, name: impl Into<Bytes>) -> Result<Option<Blob>, BlobError> {
-        let name = self.checked(name.into(), Right::Read, KeyUse::READS)?;
+    pub async fn open(&self, name: impl IntoBytes) -> Result<Option<Blob>, BlobError> {
+        let name = self.checked(name.into_bytes(), Right::Read, KeyUse::READS)?;
         let Answer::Blob(found) = self.0.call(Request::Get { name }).await? else {
             return Err(wrong_answer().into());
         };
@@ -68,7 +69,7 @@ impl BlobBucket {
     }
 
     /// Deletes a blob if it meets a condition. Returns whether the name had one.
-    pub async fn delete(&self, name: impl Into<Bytes>, condition: Condition) -> Result<bool, BlobError> {
+    pub async fn delete(&self, name: impl IntoBytes, condition: Condition) -> Result<bool, BlobError> {
         let request = Request::Delete { name: self.written(name)?, condition };
         Ok(self.0.change(current_actor(), request).await? != Answer::Info(None))
     }
@@ -98,11 +99,7 @@ impl BlobBucket {
     }
 
     /// Begins an upload in parts. It is abandoned after seven days without a new part.
-    pub async fn begin_upload(
-        &self,
-        name: impl Into<Bytes>,
-        attributes: Attributes,
-    ) -> Result<Id, BlobError> {
+    pub async fn begin_upload(&self, name: impl IntoBytes, attributes: Attributes) -> Result<Id, BlobError> {
         let (name, _) = self.added(name)?;
         check_attributes(&attributes)?;
         let id = Id(self.0.host.node.random());
@@ -112,7 +109,7 @@ impl BlobBucket {
     /// Begins to write the part with a number from 1 to 10,000. It replaces an earlier one with that number.
     pub async fn part_writer(
         &self,
-        name: impl Into<Bytes>,
+        name: impl IntoBytes,
         upload: Id,
         number: u32,
     ) -> Result<Writer, BlobError> {
@@ -129,7 +126,7 @@ impl BlobBucket {
     /// An upload, and up to `limit` of its parts from the number `from` on. Only an empty page is the last one.
     pub async fn parts(
         &self,
-        name: impl Into<Bytes>,
+        name: impl IntoBytes,
         upload: Id,
         from: u32,
         limit: usize,
@@ -159,7 +156,7 @@ impl BlobBucket {
     /// attributes.
     pub async fn complete(
         &self,
-        (name, upload): (impl Into<Bytes>, Id),
+        (name, upload): (impl IntoBytes, Id),
         parts: Vec<(u32, String)>,
         attributes: Attributes,
         condition: Condition,
@@ -176,7 +173,7 @@ impl BlobBucket {
     }
 
     /// Ends an upload without a blob.
-    pub async fn abort(&self, name: impl Into<Bytes>, upload: Id) -> Result<(), BlobError> {
+    pub async fn abort(&self, name: impl IntoBytes, upload: Id) -> Result<(), BlobError> {
         let (name, _) = self.added(name)?;
         self.0.call(Request::Abort { upload, name }).await.map(drop)
     }
@@ -189,15 +186,15 @@ impl BlobBucket {
     }
 
     /// Checks the name of an upload, which an add-only caller may make too.
-    fn added(&self, name: impl Into<Bytes>) -> Result<(Bytes, WriteScope), BlobError> {
-        let name = name.into();
+    fn added(&self, name: impl IntoBytes) -> Result<(Bytes, WriteScope), BlobError> {
+        let name = name.into_bytes();
         check_name(&name)?;
         let scope = check_add(Some(self.id()), &[(&name, KeyUse::WRITES)])?;
         Ok((name, scope))
     }
 
-    pub(crate) fn written(&self, name: impl Into<Bytes>) -> Result<Bytes, BlobError> {
-        self.checked(name.into(), Right::Write, KeyUse::WRITES)
+    pub(crate) fn written(&self, name: impl IntoBytes) -> Result<Bytes, BlobError> {
+        self.checked(name.into_bytes(), Right::Write, KeyUse::WRITES)
     }
 
     fn checked(&self, name: Bytes, right: Right, used: KeyUse) -> Result<Bytes, BlobError> {
@@ -209,4 +206,10 @@ impl BlobBucket {
 
 fn check_name(name: &[u8]) -> Result<(), BlobError> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) { Ok(()) } else { Err(BlobError::Name) }
+}
+
+impl std::fmt::Debug for BlobBucket {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BlobBucket").finish_non_exhaustive()
+    }
 }

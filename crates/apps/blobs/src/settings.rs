@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use slipring_catalog::{Answer, BucketSettings, Lifecycle, Request, Tags};
 use slipring_node::accounts::{Right, check};
+use slipring_service::IntoBytes;
 
 use crate::bucket::BlobBucket;
 use crate::catalog::current_actor;
@@ -37,7 +38,7 @@ impl BlobBucket {
     }
 
     /// Replaces the tags of a blob. It needs the right to delete the blob, because a tag can make it expire.
-    pub async fn set_tags(&self, name: impl Into<Bytes>, tags: Tags) -> Result<(), BlobError> {
+    pub async fn set_tags(&self, name: impl IntoBytes, tags: Tags) -> Result<(), BlobError> {
         let name = self.written(name)?;
         match self
             .0

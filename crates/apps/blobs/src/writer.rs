@@ -357,3 +357,9 @@ fn check_enough(failures: &[Error], parity: usize) -> Result<(), Error> {
         format!("too many shards of the blob were not written ({failure}); nothing was changed"),
     ))
 }
+
+impl std::fmt::Debug for Writer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Writer").finish_non_exhaustive()
+    }
+}

@@ -81,3 +81,9 @@ impl Federation {
         answer.map(move |answer| answer.unwrap_or_else(|_| Err(stopped()))).boxed()
     }
 }
+
+impl std::fmt::Debug for Federation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Federation").finish_non_exhaustive()
+    }
+}

@@ -12,6 +12,7 @@ use slipring_names::acceptor::{Claim, RESERVED, Record};
 use slipring_names::{Goal, Outcome};
 use slipring_node::accounts::{KeyUse, Right, check};
 use slipring_node::security::sha256;
+use slipring_service::IntoBytes;
 use slipring_tasks::Boxed;
 use tokio::time::Instant;
 
@@ -26,7 +27,7 @@ const ABANDONED_MS: u64 = 2_000;
 /// A handle for the unique names of a federation. A name gets one value, and keeps it for good.
 ///
 /// Each request begins when its method is called, and goes on if its future is dropped.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Names(pub(crate) Arc<Federation>);
 
 /// A value for a name, and its origin.
@@ -86,13 +87,9 @@ impl Names {
     /// - `Invalid`: the name has not 1 to 4,096 bytes, or the value is longer than [`VALUE_BYTES_MAX`].
     /// - `Unavailable`: no majority of the clusters answers. Nothing was done.
     /// - `OutcomeUnknown`: the request may have got the name, or may still get it.
-    pub fn put(
-        &self,
-        name: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> BoxFuture<'static, Result<Put, Error>> {
+    pub fn put(&self, name: impl IntoBytes, value: impl IntoBytes) -> BoxFuture<'static, Result<Put, Error>> {
         let id = format!("{:032x}", u128::from_le_bytes(self.0.node().random()));
-        self.start_put(&id, false, name.into(), value.into())
+        self.start_put(&id, false, name.into_bytes(), value.into_bytes())
     }
 
     /// As [`Names::put`], with an id that no other request has, such as a UUID. Any cluster gives a repeated request the outcome of the
@@ -103,10 +100,10 @@ impl Names {
     pub fn put_as(
         &self,
         id: &str,
-        name: impl Into<Bytes>,
-        value: impl Into<Bytes>,
+        name: impl IntoBytes,
+        value: impl IntoBytes,
     ) -> BoxFuture<'static, Result<Put, Error>> {
-        self.start_put(id, true, name.into(), value.into())
+        self.start_put(id, true, name.into_bytes(), value.into_bytes())
     }
 
     /// Returns the owner of a name, or `None` if it is free.
@@ -115,10 +112,10 @@ impl Names {
     /// `Unavailable`: too few nodes or clusters answer.
     pub fn get(
         &self,
-        name: impl Into<Bytes>,
+        name: impl IntoBytes,
         reading: Reading,
     ) -> BoxFuture<'static, Result<Option<Owner>, Error>> {
-        let name = name.into();
+        let name = name.into_bytes();
         match self.check(&name, Right::Read, KeyUse::READS) {
             Ok(()) => self.0.detach(async move |federation| {
                 federation.read(&name, reading).await.map_err(without_effect)
@@ -131,8 +128,8 @@ impl Names {
     ///
     /// # Errors
     /// `Unavailable`: too few nodes answer.
-    pub async fn inspect(&self, name: impl Into<Bytes>) -> Result<Inspection, Error> {
-        let name = name.into();
+    pub async fn inspect(&self, name: impl IntoBytes) -> Result<Inspection, Error> {
+        let name = name.into_bytes();
         self.check(&name, Right::Read, KeyUse::READS)?;
         let inspecting = self.0.detach(async move |federation| {
             let Some(state) = federation.known_state().await? else { return Ok(Inspection::default()) };

@@ -267,3 +267,9 @@ fn pack(entries: &[impl AsRef<[u8]>]) -> Result<Entries, Error> {
     }
     Ok(Entries { bundle: packed, leaves: entries.iter().map(|entry| leaf_hash(entry.as_ref())).collect() })
 }
+
+impl std::fmt::Debug for Log {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Log").field("name", &self.name).finish_non_exhaustive()
+    }
+}

@@ -37,10 +37,10 @@ pub struct Page<T> {
 }
 
 /// The key of a handle.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Key(Place);
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 enum Place {
     Local(Target),
     #[cfg(feature = "http")]

@@ -58,3 +58,9 @@ pub(crate) fn milliseconds(duration: Duration) -> u64 {
 pub(crate) fn wrong_response() -> Error {
     Error::new(ErrorKind::Internal, "the service gave a response of the wrong kind; please report this bug")
 }
+
+impl std::fmt::Debug for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Target").field("bucket", &self.bucket).field("key", &self.key).finish_non_exhaustive()
+    }
+}

@@ -244,3 +244,9 @@ async fn before_first_split(half: &Shard, watched: &Watched, after: u64) -> Resu
                    watch from now on and read the keys again";
     Err(Error::new(ErrorKind::Conflict, message))
 }
+
+impl std::fmt::Debug for Watch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watch").finish_non_exhaustive()
+    }
+}

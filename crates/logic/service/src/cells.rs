@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, VersionVector};
 
+use crate::IntoBytes;
 use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind};
 use crate::order::{Rules, value_of};
 use crate::query::{Cursor, Queried};
@@ -246,18 +247,18 @@ impl<'c> Cells<'c> {
     /// is removed soon after its last cell has expired.
     ///
     /// The request fails if its footprint does not have the subkey.
-    pub fn put_at(&mut self, subkey: impl Into<Bytes>, value: impl Into<Bytes>, expires_at: Option<u64>) {
-        let change = Change::Put { value: value.into(), expires_at, seen: None };
+    pub fn put_at(&mut self, subkey: impl IntoBytes, value: impl IntoBytes, expires_at: Option<u64>) {
+        let change = Change::Put { value: value.into_bytes(), expires_at, seen: None };
         let beside = self.beside.get_or_insert_default();
-        let subkey = subkey.into();
+        let subkey = subkey.into_bytes();
         beside.renewed.remove(&subkey);
         beside.changes.insert(subkey, change);
         beside.has_written = true;
     }
 
     /// As [`Cells::expire`], for the value at a subkey.
-    pub fn expire_at(&mut self, subkey: impl Into<Bytes>, expires_at: Option<u64>) {
-        let subkey = subkey.into();
+    pub fn expire_at(&mut self, subkey: impl IntoBytes, expires_at: Option<u64>) {
+        let subkey = subkey.into_bytes();
         let stored = self.at(&subkey).filter(|_| !self.is_deleted());
         let beside = self.beside.get_or_insert_default();
         match (beside.changes.get_mut(&subkey), stored) {
@@ -272,8 +273,8 @@ impl<'c> Cells<'c> {
     }
 
     /// Deletes the value at a subkey. The key stays, even without any other value.
-    pub fn remove_at(&mut self, subkey: impl Into<Bytes>) {
-        let subkey = subkey.into();
+    pub fn remove_at(&mut self, subkey: impl IntoBytes) {
+        let subkey = subkey.into_bytes();
         let cell = self.subcells().and_then(|cells| cells.get(&subkey));
         let Beside { changes, renewed, .. } = &mut **self.beside.get_or_insert_default();
         renewed.remove(&subkey);
@@ -309,8 +310,8 @@ impl<'c> Cells<'c> {
 
     /// Writes a register in place of all siblings. The cells with subkeys stay, unless the key is a collection or a queue.
     #[inline(always)]
-    pub fn put(&mut self, value: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.overwrite(value.into(), expires_at, None);
+    pub fn put(&mut self, value: impl IntoBytes, expires_at: Option<u64>) {
+        self.overwrite(value.into_bytes(), expires_at, None);
     }
 
     #[inline(always)]
@@ -367,9 +368,9 @@ impl<'c> Cells<'c> {
     /// Writes a decimal number that is the result of an increment. Unlike values of [`Cells::put`], concurrent ones add up.
     ///
     /// An existing value keeps its TTL, and a new one expires at `expires_at`.
-    pub fn put_sum(&mut self, sum: impl Into<Bytes>, expires_at: Option<u64>) {
+    pub fn put_sum(&mut self, sum: impl IntoBytes, expires_at: Option<u64>) {
         let intent = self.intent_with_increment();
-        self.rewrite(sum.into(), self.pending().map_or(expires_at, |(_, kept)| kept), intent);
+        self.rewrite(sum.into_bytes(), self.pending().map_or(expires_at, |(_, kept)| kept), intent);
     }
 
     /// Sets the Unix millisecond at which the key expires, if it has a value. `None` keeps it for good.
@@ -558,20 +559,20 @@ impl<'c> Cells<'c> {
     }
 
     /// Writes the header of a queue, which keeps its messages.
-    pub fn put_queue_header(&mut self, header: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.write(header.into(), expires_at, None);
+    pub fn put_queue_header(&mut self, header: impl IntoBytes, expires_at: Option<u64>) {
+        self.write(header.into_bytes(), expires_at, None);
         self.beside.get_or_insert_default().writes_queue = true;
     }
 
     /// Writes a lock, which no policy evicts before its lease ends. Its value must have the [form](crate::is_lock) of one.
-    pub fn put_lock(&mut self, value: impl Into<Bytes>, expires_at: u64) {
+    pub fn put_lock(&mut self, value: impl IntoBytes, expires_at: u64) {
         self.put(value, Some(expires_at));
         self.beside.get_or_insert_default().writes_lock = true;
     }
 
     /// Writes a register in place of the siblings that the writer has seen. The others remain.
-    pub fn put_having_seen(&mut self, seen: VersionVector, value: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.overwrite(value.into(), expires_at, Some(seen));
+    pub fn put_having_seen(&mut self, seen: VersionVector, value: impl IntoBytes, expires_at: Option<u64>) {
+        self.overwrite(value.into_bytes(), expires_at, Some(seen));
     }
 
     /// Deletes a key without a value on the other replicas, if this one may have evicted it or missed its renewal, or if a

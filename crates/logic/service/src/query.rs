@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::Place;
+use crate::{IntoBytes, Place};
 
 /// Asks for a page of cells in the order of [`Service::sort_key`](crate::Service::sort_key), for their number, and for a rank. Cells
 /// without a sort key are not in that order.
@@ -48,8 +48,8 @@ impl Query {
 
     /// Begins at a sort key.
     #[must_use]
-    pub fn from(self, sort_key: impl Into<Bytes>) -> Self {
-        Self { from: Some(sort_key.into()), ..self }
+    pub fn from(self, sort_key: impl IntoBytes) -> Self {
+        Self { from: Some(sort_key.into_bytes()), ..self }
     }
 
     /// Begins after the cursor of an earlier page, if there is one.
@@ -66,8 +66,8 @@ impl Query {
 
     /// Also asks for the rank of the cell with a subkey.
     #[must_use]
-    pub fn rank_of(self, subkey: impl Into<Bytes>) -> Self {
-        Self { ranked: Some(subkey.into()), ..self }
+    pub fn rank_of(self, subkey: impl IntoBytes) -> Self {
+        Self { ranked: Some(subkey.into_bytes()), ..self }
     }
 
     /// The answers for a key whose cells have these places, in any order.

@@ -39,7 +39,7 @@ fn founding_token() -> String {
 }
 
 async fn refusal(builder: Builder) -> String {
-    builder.start().await.err().expect("refused").to_string()
+    builder.start().await.expect_err("refused").to_string()
 }
 
 pub(crate) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {

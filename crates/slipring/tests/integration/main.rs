@@ -8,6 +8,7 @@ mod collections;
 mod commands;
 mod compatibility;
 mod discovery;
+mod handles;
 mod mistakes;
 mod regions;
 mod seats;

@@ -324,7 +324,7 @@ async fn changes_return_the_previous_value_and_obey_options() {
 async fn two_services_of_one_name_are_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     let started = Node::builder(folder.path()).service(&SCORES).service(&SCORES).start().await;
-    let error = started.err().expect("it is refused").to_string();
+    let error = started.expect_err("it is refused").to_string();
     assert!(error.contains("two services are called \"scores\""), "{error}");
 }
 
@@ -352,7 +352,7 @@ async fn change_that_the_node_does_not_use_yet_has_an_unknown_outcome() {
 async fn refused_redis_command_leaves_no_node_running() {
     let folder = tempfile::tempdir().expect("a folder");
     let builder = || Node::builder(folder.path()).redis(ANY_PORT.into());
-    let error = builder().service(&NAMESAKE).start().await.err().expect("the name is taken").to_string();
+    let error = builder().service(&NAMESAKE).start().await.expect_err("the name is taken").to_string();
     assert!(error.contains("\"get\"") && error.contains("rename it"), "{error}");
     let node = builder().start().await.expect("the folder is free again");
     node.shutdown().await.expect("it stops");
@@ -369,7 +369,7 @@ async fn bucket_with_less_than_its_service_needs_is_refused() {
         (cache, "read_acks and write_acks together must be more than replicas"),
         (policy("nope"), "fragile, kv, limiter, lock"),
     ] {
-        let error = node.create_bucket("new", policy).await.err().expect("it is refused");
+        let error = node.create_bucket("new", policy).await.expect_err("it is refused");
         assert!(error.kind == ErrorKind::Invalid && error.message.contains(expected), "{error}");
         assert!(node.bucket("new").is_err());
     }

@@ -115,7 +115,7 @@ async fn invalid_policy_is_rejected_and_creates_no_bucket() {
         ),
         (BucketPolicy::strong().with_shards(3), "shards must be 1, 2, 4"),
     ] {
-        let error = node.create_bucket("new", policy).await.err().expect("it is rejected");
+        let error = node.create_bucket("new", policy).await.expect_err("it is rejected");
         assert!(error.kind == slipring::ErrorKind::Invalid && error.message.contains(step), "{error}");
         assert!(node.bucket("new").is_err());
     }

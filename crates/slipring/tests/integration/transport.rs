@@ -147,7 +147,7 @@ async fn own_transport_needs_a_valid_address_and_a_valid_token() {
     let newcomer = |address| switch.node(folder.path(), address).join("a.invalid:1");
     for builder in [newcomer("b.invalid:1"), newcomer("c.invalid:1").token(revoked)] {
         let started = tokio::time::timeout(PATIENCE, builder.start()).await.expect("an answer");
-        let error = started.err().expect("it is rejected").to_string();
+        let error = started.expect_err("it is rejected").to_string();
         assert!(error.contains("token"), "{error}");
     }
     assert_eq!(member(&first).layout().nodes().len(), 1);

@@ -153,12 +153,12 @@ async fn rollback_below_the_minimum_is_refused_and_changes_nothing() {
     drop(tills);
     stop([node]).await;
 
-    let refusal = start(folder.path(), &Old).await.err().expect("it is refused");
+    let refusal = start(folder.path(), &Old).await.expect_err("it is refused");
     assert!(refusal.contains("version 2 or later"), "{refusal}");
     let node = start(folder.path(), &New).await.unwrap();
     let other = tempfile::tempdir().unwrap();
     let newcomer = small(other.path()).service(&Old).join(node.addresses().peer.clone());
-    let refusal = newcomer.start().await.err().expect("it is refused").to_string();
+    let refusal = newcomer.start().await.expect_err("it is refused").to_string();
     assert!(refusal.contains("version 2 or later") && refusal.contains("has left"), "{refusal}");
     eventually(async || (member(&node).layout().nodes().len() == 1).then_some(())).await;
     assert_eq!(node.bucket("tills").unwrap().call(&New, "key", payment).await, Ok(140));

@@ -2,45 +2,49 @@
 
 use bytes::Bytes;
 use slipring_model::Error;
+use slipring_service::IntoBytes;
 
 use super::{Key, Page, text};
 
 /// Fields with values. In a quorum bucket, concurrent writes to different fields all survive.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Hash(#[doc(hidden)] pub Key);
 
 impl Hash {
     /// The value of a field.
-    pub async fn get(&self, field: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
-        Ok(self.0.run("hget", [field.into()]).await?.value())
+    pub async fn get(&self, field: impl IntoBytes) -> Result<Option<Bytes>, Error> {
+        Ok(self.0.run("hget", [field.into_bytes()]).await?.value())
     }
 
     /// Writes a field. Returns whether it is new.
-    pub async fn set(&self, field: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<bool, Error> {
-        Ok(self.0.run("hset", [field.into(), value.into()]).await?.is_one())
+    pub async fn set(&self, field: impl IntoBytes, value: impl IntoBytes) -> Result<bool, Error> {
+        Ok(self.0.run("hset", [field.into_bytes(), value.into_bytes()]).await?.is_one())
     }
 
     /// Writes fields at once. Returns the number of new ones.
     pub async fn set_all(
         &self,
-        fields: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>)>,
+        fields: impl IntoIterator<Item = (impl IntoBytes, impl IntoBytes)>,
     ) -> Result<u64, Error> {
         self.0
             .count(
                 "hset",
-                fields.into_iter().flat_map(|(field, value)| [field.into(), value.into()]).collect(),
+                fields
+                    .into_iter()
+                    .flat_map(|(field, value)| [field.into_bytes(), value.into_bytes()])
+                    .collect(),
             )
             .await
     }
 
     /// Adds to the integer in a field, and returns the sum. Concurrent additions add up.
-    pub async fn add(&self, field: impl Into<Bytes>, delta: i64) -> Result<i64, Error> {
-        self.0.run("hincrby", [field.into(), text(delta)]).await?.number()
+    pub async fn add(&self, field: impl IntoBytes, delta: i64) -> Result<i64, Error> {
+        self.0.run("hincrby", [field.into_bytes(), text(delta)]).await?.number()
     }
 
     /// Removes a field. Returns whether it was there.
-    pub async fn remove(&self, field: impl Into<Bytes>) -> Result<bool, Error> {
-        Ok(self.0.run("hdel", [field.into()]).await?.is_one())
+    pub async fn remove(&self, field: impl IntoBytes) -> Result<bool, Error> {
+        Ok(self.0.run("hdel", [field.into_bytes()]).await?.is_one())
     }
 
     /// The number of fields.

@@ -5,23 +5,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::Error;
+use slipring_service::IntoBytes;
 use tokio::time::Instant;
 
 use super::{Key, index, text};
 
 /// Values in a row, with cheap changes at both ends. Only strong buckets have lists.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct List(#[doc(hidden)] pub Key);
 
 impl List {
     /// Adds a value at the front. Returns the new length.
-    pub async fn push_front(&self, value: impl Into<Bytes>) -> Result<u64, Error> {
-        self.0.run("lpush", [value.into()]).await?.number()
+    pub async fn push_front(&self, value: impl IntoBytes) -> Result<u64, Error> {
+        self.0.run("lpush", [value.into_bytes()]).await?.number()
     }
 
     /// Adds a value at the back. Returns the new length.
-    pub async fn push_back(&self, value: impl Into<Bytes>) -> Result<u64, Error> {
-        self.0.run("rpush", [value.into()]).await?.number()
+    pub async fn push_back(&self, value: impl IntoBytes) -> Result<u64, Error> {
+        self.0.run("rpush", [value.into_bytes()]).await?.number()
     }
 
     /// Takes the first value.
@@ -55,8 +56,8 @@ impl List {
     }
 
     /// Replaces the value at an index. Fails with `Invalid` if there is none.
-    pub async fn set(&self, at: u64, value: impl Into<Bytes>) -> Result<(), Error> {
-        self.0.run("lset", [index(at), value.into()]).await.map(drop)
+    pub async fn set(&self, at: u64, value: impl IntoBytes) -> Result<(), Error> {
+        self.0.run("lset", [index(at), value.into_bytes()]).await.map(drop)
     }
 
     /// The values at some indices.

@@ -1,6 +1,6 @@
 //! The handles for collections on the nearest cluster.
 
-use bytes::Bytes;
+use slipring_service::IntoBytes;
 
 use super::{Hash, Key, List, Place, Set, SortedSet};
 use crate::regions::{Effect, RemoteBucket};
@@ -12,26 +12,26 @@ const READS: &str = "hget hgetall hlen hscan scard sismember smembers sscan lind
 impl RemoteBucket {
     /// The hash at a key.
     #[must_use]
-    pub fn hash(&self, key: impl Into<Bytes>) -> Hash {
-        Hash(Key(Place::Remote(self.clone(), key.into())))
+    pub fn hash(&self, key: impl IntoBytes) -> Hash {
+        Hash(Key(Place::Remote(self.clone(), key.into_bytes())))
     }
 
     /// The set at a key. [`RemoteBucket::set`] writes a string.
     #[must_use]
-    pub fn members(&self, key: impl Into<Bytes>) -> Set {
-        Set(Key(Place::Remote(self.clone(), key.into())))
+    pub fn members(&self, key: impl IntoBytes) -> Set {
+        Set(Key(Place::Remote(self.clone(), key.into_bytes())))
     }
 
     /// The sorted set at a key.
     #[must_use]
-    pub fn sorted_set(&self, key: impl Into<Bytes>) -> SortedSet {
-        SortedSet(Key(Place::Remote(self.clone(), key.into())))
+    pub fn sorted_set(&self, key: impl IntoBytes) -> SortedSet {
+        SortedSet(Key(Place::Remote(self.clone(), key.into_bytes())))
     }
 
     /// The list at a key of this bucket, which must be strong.
     #[must_use]
-    pub fn list(&self, key: impl Into<Bytes>) -> List {
-        List(Key(Place::Remote(self.clone(), key.into())))
+    pub fn list(&self, key: impl IntoBytes) -> List {
+        List(Key(Place::Remote(self.clone(), key.into_bytes())))
     }
 }
 

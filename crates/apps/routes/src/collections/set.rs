@@ -2,35 +2,33 @@
 
 use bytes::Bytes;
 use slipring_model::Error;
+use slipring_service::IntoBytes;
 
 use super::{Key, Page};
 
 /// Members without an order. In a quorum bucket, an insertion wins over a concurrent removal.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Set(#[doc(hidden)] pub Key);
 
 impl Set {
     /// Adds a member. Returns whether it is new.
-    pub async fn insert(&self, member: impl Into<Bytes>) -> Result<bool, Error> {
-        Ok(self.0.run("sadd", [member.into()]).await?.is_one())
+    pub async fn insert(&self, member: impl IntoBytes) -> Result<bool, Error> {
+        Ok(self.0.run("sadd", [member.into_bytes()]).await?.is_one())
     }
 
     /// Adds members at once. Returns the number of new ones.
-    pub async fn insert_all(
-        &self,
-        members: impl IntoIterator<Item = impl Into<Bytes>>,
-    ) -> Result<u64, Error> {
-        self.0.count("sadd", members.into_iter().map(Into::into).collect()).await
+    pub async fn insert_all(&self, members: impl IntoIterator<Item = impl IntoBytes>) -> Result<u64, Error> {
+        self.0.count("sadd", members.into_iter().map(IntoBytes::into_bytes).collect()).await
     }
 
     /// Whether it has a member.
-    pub async fn contains(&self, member: impl Into<Bytes>) -> Result<bool, Error> {
-        Ok(self.0.run("sismember", [member.into()]).await?.is_one())
+    pub async fn contains(&self, member: impl IntoBytes) -> Result<bool, Error> {
+        Ok(self.0.run("sismember", [member.into_bytes()]).await?.is_one())
     }
 
     /// Removes a member. Returns whether it was there.
-    pub async fn remove(&self, member: impl Into<Bytes>) -> Result<bool, Error> {
-        Ok(self.0.run("srem", [member.into()]).await?.is_one())
+    pub async fn remove(&self, member: impl IntoBytes) -> Result<bool, Error> {
+        Ok(self.0.run("srem", [member.into_bytes()]).await?.is_one())
     }
 
     /// The number of members.

@@ -4,55 +4,56 @@ use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
 use slipring_model::Error;
+use slipring_service::IntoBytes;
 
 use super::{Key, Page, Reply, index, parse, text};
 
 /// Members in the order of their scores, and then of their bytes. A score of NaN is refused.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct SortedSet(#[doc(hidden)] pub Key);
 
 impl SortedSet {
     /// Adds a member, or changes its score. Returns whether it is new.
-    pub async fn insert(&self, member: impl Into<Bytes>, score: f64) -> Result<bool, Error> {
-        Ok(self.0.run("zadd", [text(score), member.into()]).await?.is_one())
+    pub async fn insert(&self, member: impl IntoBytes, score: f64) -> Result<bool, Error> {
+        Ok(self.0.run("zadd", [text(score), member.into_bytes()]).await?.is_one())
     }
 
     /// Adds or changes members at once. Returns the number of new ones.
     pub async fn insert_all(
         &self,
-        members: impl IntoIterator<Item = (impl Into<Bytes>, f64)>,
+        members: impl IntoIterator<Item = (impl IntoBytes, f64)>,
     ) -> Result<u64, Error> {
         self.0
             .count(
                 "zadd",
-                members.into_iter().flat_map(|(member, score)| [text(score), member.into()]).collect(),
+                members.into_iter().flat_map(|(member, score)| [text(score), member.into_bytes()]).collect(),
             )
             .await
     }
 
     /// Adds to the score of a member, and returns the sum. Across a cut in a quorum bucket, the later sum wins.
-    pub async fn add(&self, member: impl Into<Bytes>, delta: f64) -> Result<f64, Error> {
-        self.0.run("zincrby", [text(delta), member.into()]).await?.number()
+    pub async fn add(&self, member: impl IntoBytes, delta: f64) -> Result<f64, Error> {
+        self.0.run("zincrby", [text(delta), member.into_bytes()]).await?.number()
     }
 
     /// The score of a member.
-    pub async fn score(&self, member: impl Into<Bytes>) -> Result<Option<f64>, Error> {
-        self.0.run("zscore", [member.into()]).await?.optional_number()
+    pub async fn score(&self, member: impl IntoBytes) -> Result<Option<f64>, Error> {
+        self.0.run("zscore", [member.into_bytes()]).await?.optional_number()
     }
 
     /// The number of members before one.
-    pub async fn rank(&self, member: impl Into<Bytes>) -> Result<Option<u64>, Error> {
-        self.0.run("zrank", [member.into()]).await?.optional_number()
+    pub async fn rank(&self, member: impl IntoBytes) -> Result<Option<u64>, Error> {
+        self.0.run("zrank", [member.into_bytes()]).await?.optional_number()
     }
 
     /// The number of members after one.
-    pub async fn rank_from_highest(&self, member: impl Into<Bytes>) -> Result<Option<u64>, Error> {
-        self.0.run("zrevrank", [member.into()]).await?.optional_number()
+    pub async fn rank_from_highest(&self, member: impl IntoBytes) -> Result<Option<u64>, Error> {
+        self.0.run("zrevrank", [member.into_bytes()]).await?.optional_number()
     }
 
     /// Removes a member. Returns whether it was there.
-    pub async fn remove(&self, member: impl Into<Bytes>) -> Result<bool, Error> {
-        Ok(self.0.run("zrem", [member.into()]).await?.is_one())
+    pub async fn remove(&self, member: impl IntoBytes) -> Result<bool, Error> {
+        Ok(self.0.run("zrem", [member.into_bytes()]).await?.is_one())
     }
 
     /// The number of members.

@@ -14,7 +14,7 @@ use crate::waiting::{Attempt, Awaited, until_done};
 ///
 /// Every method fails with `Invalid` if the bucket is not strong or a limit is exceeded, with `Unavailable` if the shard has no
 /// leader, and with `OutcomeUnknown` if a change may have happened.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Lock {
     target: Target,
     holder: String,

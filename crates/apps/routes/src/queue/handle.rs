@@ -16,7 +16,7 @@ use crate::waiting::{Attempt, Awaited, until_done};
 /// A call takes 1 to 128 messages or receipts, and changes all of them or none. Every method fails with `Invalid` if the bucket
 /// is not strong, the key has another value or a limit is exceeded. It fails with `Unavailable` if the shard has no leader, and
 /// with `OutcomeUnknown` if a change may have happened.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Queue(pub(super) Target);
 
 /// The queue on a key of a bucket.

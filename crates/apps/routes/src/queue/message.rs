@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_queue::Outgoing;
 use slipring_queue::limits::ATTEMPTS_DEFAULT;
+use slipring_service::IntoBytes;
 
 use crate::target::milliseconds;
 
@@ -31,8 +32,8 @@ pub struct Sent {
 impl NewMessage {
     /// A message with a body of at most 128 KiB, without a delay, and with 5 attempts.
     #[must_use]
-    pub fn new(body: impl Into<Bytes>) -> Self {
-        Self { body: body.into(), id: None, delay_ms: 0, attempts: None }
+    pub fn new(body: impl IntoBytes) -> Self {
+        Self { body: body.into_bytes(), id: None, delay_ms: 0, attempts: None }
     }
 
     /// Sets an id of 1 to 128 bytes. Another message with this id is a duplicate while this one is in the queue, and for at

@@ -30,7 +30,7 @@ use crate::target::{milliseconds, wrong_response};
 /// - `Invalid`: the cluster has no such bucket, the key or the value is not allowed, or a write to a local bucket could reach
 ///   several clusters.
 /// - `Forbidden`: the login is wrong, or lacks a right.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct RemoteBucket {
     client: Arc<Nearest>,
     escaped_name: String,

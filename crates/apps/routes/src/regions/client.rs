@@ -301,3 +301,9 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
 pub(super) fn invalid(problem: &str) -> Error {
     Error::new(ErrorKind::Invalid, problem.to_owned())
 }
+
+impl std::fmt::Debug for Nearest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Nearest").finish_non_exhaustive()
+    }
+}

@@ -62,3 +62,9 @@ pub(super) fn members(node: &Node, layout: &Layout) -> State<NodeId> {
     };
     layout.nodes().keys().map(|member| (*member, is_up(*member))).collect()
 }
+
+impl std::fmt::Debug for MemberEvents {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MemberEvents").finish_non_exhaustive()
+    }
+}

@@ -81,3 +81,9 @@ impl Subscription {
         Err(Error::new(ErrorKind::Overloaded, message))
     }
 }
+
+impl std::fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Subscription").finish_non_exhaustive()
+    }
+}

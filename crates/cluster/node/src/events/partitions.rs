@@ -154,6 +154,12 @@ fn observe(node: &Node, bucket: BucketId) -> Option<State<Partition>> {
     Some(own)
 }
 
+impl std::fmt::Debug for PartitionEvents {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PartitionEvents").finish_non_exhaustive()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use slipring_model::record_name;

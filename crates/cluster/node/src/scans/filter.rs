@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Pattern, SLOT_COUNT, Slot};
+use slipring_service::IntoBytes;
 
 use crate::events::Partition;
 
@@ -33,14 +34,14 @@ impl KeyFilter {
 
     /// The keys that begin with these bytes.
     #[must_use]
-    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
-        Self { prefix: prefix.into(), ..Self::default() }
+    pub fn prefix(prefix: impl IntoBytes) -> Self {
+        Self { prefix: prefix.into_bytes(), ..Self::default() }
     }
 
     /// The keys that match a pattern as in Redis' `SCAN`, such as `user:*:mail`.
     #[must_use]
-    pub fn pattern(pattern: impl Into<Bytes>) -> Self {
-        Self { pattern: Some(pattern.into()), ..Self::default() }
+    pub fn pattern(pattern: impl IntoBytes) -> Self {
+        Self { pattern: Some(pattern.into_bytes()), ..Self::default() }
     }
 
     /// The same filter, but only for the keys of one partition.

@@ -197,6 +197,12 @@ fn next_batch_keys(keys: usize, bytes_each: usize) -> usize {
     fitting.min(keys * 4).clamp(1, limits::BATCH_REQUESTS_MAX)
 }
 
+impl<S: Service> std::fmt::Debug for CoverageQuery<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CoverageQuery").finish_non_exhaustive()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

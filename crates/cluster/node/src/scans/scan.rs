@@ -128,3 +128,9 @@ impl Scan {
         self.node.running.requests.pass_fence(self.bucket, &mut options).await
     }
 }
+
+impl std::fmt::Debug for Scan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scan").field("cursor", &self.cursor()).finish_non_exhaustive()
+    }
+}

@@ -184,3 +184,9 @@ fn pages_of(feeds: Vec<Feed>) -> SelectAll<BoxStream<'static, ShardPage>> {
     };
     (0..).zip(feeds).map(|numbered| unfold(numbered, next).boxed()).collect()
 }
+
+impl std::fmt::Debug for BucketWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BucketWatch").finish_non_exhaustive()
+    }
+}

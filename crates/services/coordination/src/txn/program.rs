@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slipring_service::IntoBytes;
 
 /// The most conditions of a transaction, and the most operations in each of its two lists.
 pub const LIST_ITEMS_MAX: usize = 1024;
@@ -123,50 +124,50 @@ impl Txn {
 
 impl Condition {
     /// The key has this value.
-    pub fn equals(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), test: Test::Equals(value.into()) }
+    pub fn equals(key: impl IntoBytes, value: impl IntoBytes) -> Self {
+        Self { key: key.into_bytes(), test: Test::Equals(value.into_bytes()) }
     }
 
     /// The key has a value.
-    pub fn exists(key: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), test: Test::Exists }
+    pub fn exists(key: impl IntoBytes) -> Self {
+        Self { key: key.into_bytes(), test: Test::Exists }
     }
 
     /// The key has no value.
-    pub fn absent(key: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), test: Test::Absent }
+    pub fn absent(key: impl IntoBytes) -> Self {
+        Self { key: key.into_bytes(), test: Test::Absent }
     }
 
     /// The last write of the key has this revision. A key without a value has revision 0.
-    pub fn revision(key: impl Into<Bytes>, revision: u64) -> Self {
-        Self { key: key.into(), test: Test::Revision(revision) }
+    pub fn revision(key: impl IntoBytes, revision: u64) -> Self {
+        Self { key: key.into_bytes(), test: Test::Revision(revision) }
     }
 }
 
 impl Operation {
     /// Reads a value with its revision.
-    pub fn get(key: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), action: Action::Get }
+    pub fn get(key: impl IntoBytes) -> Self {
+        Self { key: key.into_bytes(), action: Action::Get }
     }
 
     /// Writes a value. It expires after the bucket's time to live, if the bucket has one.
-    pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), action: Action::Put { value: value.into(), ttl_ms: None } }
+    pub fn put(key: impl IntoBytes, value: impl IntoBytes) -> Self {
+        Self { key: key.into_bytes(), action: Action::Put { value: value.into_bytes(), ttl_ms: None } }
     }
 
     /// Writes a value that expires after `ttl`, which is at least a millisecond.
-    pub fn put_for(key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Self {
+    pub fn put_for(key: impl IntoBytes, value: impl IntoBytes, ttl: Duration) -> Self {
         let ttl_ms = Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-        Self { key: key.into(), action: Action::Put { value: value.into(), ttl_ms } }
+        Self { key: key.into_bytes(), action: Action::Put { value: value.into_bytes(), ttl_ms } }
     }
 
     /// Deletes a value.
-    pub fn delete(key: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), action: Action::Delete }
+    pub fn delete(key: impl IntoBytes) -> Self {
+        Self { key: key.into_bytes(), action: Action::Delete }
     }
 
     /// Adds to an integer. A missing value counts as 0.
-    pub fn add(key: impl Into<Bytes>, delta: i64) -> Self {
-        Self { key: key.into(), action: Action::Add(delta) }
+    pub fn add(key: impl IntoBytes, delta: i64) -> Self {
+        Self { key: key.into_bytes(), action: Action::Add(delta) }
     }
 }

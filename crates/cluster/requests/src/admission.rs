@@ -9,6 +9,7 @@ use slipring_service::{Access, Footprint, Query, Service};
 
 use crate::acks::{check_acks, check_majority};
 use crate::call::CallOptions;
+use crate::operation::run::contain;
 use crate::protocol::Protocol;
 use crate::requests::Requests;
 use crate::target::Target;
@@ -53,10 +54,10 @@ pub(crate) fn admit<S: Service>(
     }
     protocol.check_service::<S>(target.bucket)?;
     check_options(target, options, || service.access(request))?;
-    if service.names_time(request) && !protocol.has_own_clock() {
+    if contain(S::NAME, || service.names_time(request))? && !protocol.has_own_clock() {
         requests.local.peering.time.check_agreed()?;
     }
-    match (service.footprint(request), service.query(request)) {
+    match contain(S::NAME, || (service.footprint(request), service.query(request)))? {
         (Footprint::Header, None) if S::BUILT_IN.on_demand.is_some() => Ok(Lookup::OnDemand),
         (Footprint::Header, None) => Ok(Lookup::Header),
         (footprint, query) => check_footprint(target, protocol, footprint, query),

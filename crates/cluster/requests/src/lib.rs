@@ -69,6 +69,7 @@ pub use metrics::durations::{DURATION_BUCKETS, Durations, Gateway, RequestGroup,
 pub use on_demand::compare::compare_here;
 pub use operation::events::EventSink;
 pub use operation::forwarder::{check_room_for_response, send_past_queue};
+pub use operation::run::contain;
 pub use operation::services::Services;
 pub use own_writes::{Replaced, clear_ended, end_if_hollow, reconcile, restore};
 pub use protocol::needs_strong;

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use events::Events;
 use forwarder::Forwarder;
-use run::{CellRunner, Counting, Output, contain};
+use run::{CellRunner, Counting, Output, contain, hint, transcode};
 use slipring_clients::Waiting;
 use slipring_clients::{ClientMemory, Held, counted};
 
@@ -338,7 +338,7 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     }
 
     fn lease_ms(&self) -> Option<u64> {
-        self.service.lease_ms(&self.request)
+        hint(|| self.service.lease_ms(&self.request))
     }
 
     fn shift_deadline(&mut self, by_ms: i64) {
@@ -449,7 +449,7 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     }
 
     fn consumes(&self) -> bool {
-        self.service.consumes(&self.request)
+        hint(|| self.service.consumes(&self.request))
     }
 
     fn take_events(&mut self) -> Option<Events> {
@@ -457,17 +457,18 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     }
 
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
-        self.service.encode_request(&self.request, bytes)
+        transcode(S::NAME, || self.service.encode_request(&self.request, bytes))
     }
 
     fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
         let response = self.output.response.as_ref().expect("a request that succeeds has a response");
-        self.service.encode_response(response, bytes).map_err(|error| after_run(error, self.is_read()))
+        transcode(S::NAME, || self.service.encode_response(response, bytes))
+            .map_err(|error| after_run(error, self.is_read()))
     }
 
     fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
-        let response =
-            self.service.decode_response(response).map_err(|error| after_run(error, self.is_read()))?;
+        let response = transcode(S::NAME, || self.service.decode_response(response))
+            .map_err(|error| after_run(error, self.is_read()))?;
         self.output.response = Some(response);
         self.output.held = None;
         // The other coordinator has published its events.

@@ -5,6 +5,8 @@ use slipring_accounts::{KeyUse, Right, check, has_caller};
 use slipring_model::{BucketId, Error, planted};
 use slipring_service::{Access, Footprint, Service};
 
+use crate::operation::run::contain;
+
 /// Checks whether the caller of the current request may make this request.
 #[inline(always)]
 pub(crate) fn check_caller<S: Service>(
@@ -13,7 +15,7 @@ pub(crate) fn check_caller<S: Service>(
     key: &Bytes,
     request: &S::Request,
 ) -> Result<(), Error> {
-    check_rights(bucket, key, service.access(request), || service.footprint(request))
+    contain(S::NAME, || check_rights(bucket, key, service.access(request), || service.footprint(request)))?
 }
 
 /// As [`check_caller`], for any request.

@@ -30,7 +30,7 @@ pub enum ErrorKind {
     OutcomeUnknown,
     /// Stored bytes are damaged: restore them from another replica or a backup.
     Corrupt,
-    /// A bug in Slipring: report it.
+    /// A bug in the service that the message names, such as a panic. If it names none, report it as a bug in Slipring.
     Internal,
     /// Nothing changed. The user lacks the permission: log in as another one.
     Forbidden,

@@ -17,6 +17,9 @@ enum Request {
     UndeclaredRead,
     UndeclaredWrite,
     SubkeyOfOtherKey,
+    PanicInAccess,
+    PanicInFootprint,
+    PanicInExecute,
 }
 
 impl Service for Cart {
@@ -29,6 +32,7 @@ impl Service for Cart {
         match request {
             Request::Total | Request::WriteInRead => Access::Read,
             Request::ReadInBlindWrite => Access::BlindWrite,
+            Request::PanicInAccess => panic!("as the request demands"),
             _ => Access::ReadModifyWrite,
         }
     }
@@ -37,8 +41,13 @@ impl Service for Cart {
         match request {
             Request::Fill => Footprint::Subkeys(vec!["tea".into()]),
             Request::SubkeyOfOtherKey => Footprint::Keys(vec!["{ada}other".into()]),
+            Request::PanicInFootprint => panic!("as the request demands"),
             _ => Footprint::Header,
         }
+    }
+
+    fn consumes(&self, _: &Request) -> bool {
+        panic!("the request can do without this answer")
     }
 
     fn execute(&self, _: &Context, request: Request, cells: &mut Cells<'_>) -> i64 {
@@ -50,6 +59,7 @@ impl Service for Cart {
             Request::AllWithoutFootprint => _ = cells.all(),
             Request::UndeclaredRead => _ = cells.at(b"tea"),
             Request::SubkeyOfOtherKey => cells.other(b"{ada}other").put_at("tea", "5", None),
+            Request::PanicInExecute => panic!("as the request demands"),
             _ => {}
         }
         cells.integer().ok().flatten().unwrap_or(0)
@@ -70,6 +80,9 @@ async fn mistake_of_a_service_fails_only_its_request() -> Result<(), Error> {
             (Request::UndeclaredRead, "`Service::footprint`"),
             (Request::UndeclaredWrite, "`Service::footprint`"),
             (Request::SubkeyOfOtherKey, "another key"),
+            (Request::PanicInAccess, "panicked"),
+            (Request::PanicInFootprint, "panicked"),
+            (Request::PanicInExecute, "panicked"),
         ] {
             let alone = carts.call(&CART, "{ada}", request).await;
             let mut transaction = carts.transaction();

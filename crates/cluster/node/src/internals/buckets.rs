@@ -87,8 +87,9 @@ impl<'n> Internals<'n> {
         options: CallOptions,
         ttl_start_ms: Option<u64>,
     ) -> Result<S::Response, Error> {
-        let written =
-            (service.access(&request) != Access::Read).then(|| (key.clone(), service.footprint(&request)));
+        let written = slipring_requests::contain(S::NAME, || {
+            (service.access(&request) != Access::Read).then(|| (key.clone(), service.footprint(&request)))
+        })?;
         let requests = &self.node.running.requests;
         let result =
             slipring_requests::call_shared(requests, service, bucket, key, request, options, ttl_start_ms)

@@ -116,7 +116,7 @@ impl<R> Output<R> {
         memory: &ClientMemory,
     ) -> Result<(), Error> {
         self.held = None;
-        let bytes = self.response.as_ref().map_or(0, |response| service.response_bytes(response));
+        let bytes = self.response.as_ref().map_or(0, |response| hint(|| service.response_bytes(response)));
         let bytes = match self.counting {
             Counting::IfLarge if bytes < LARGE_RESPONSE_BYTES => 0,
             Counting::IfLarge | Counting::All => bytes,
@@ -165,9 +165,30 @@ impl<'r> ChangeMemory<'r> {
 }
 
 /// Runs a service. If it panics, only its request fails.
+///
+/// # Errors
+/// `Internal`: it has panicked.
 #[inline(always)]
-pub(crate) fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
+pub fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| panicked(service, payload))
+}
+
+/// Asks a service for a detail that its request can do without. If it panics, the default counts.
+#[inline(always)]
+pub(crate) fn hint<R: Default>(ask: impl FnOnce() -> R) -> R {
+    catch_unwind(AssertUnwindSafe(ask)).unwrap_or_default()
+}
+
+/// Encodes or decodes a message of a service. Its types may have their own code for serde, which may panic.
+#[inline(always)]
+pub(crate) fn transcode<R>(service: &str, run: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(panicked_in_serde(service)))
+}
+
+#[cold]
+fn panicked_in_serde(service: &str) -> Error {
+    let message = format!("the service \"{service}\" panicked while it encoded or decoded a message");
+    Error::new(ErrorKind::Internal, message)
 }
 
 #[cold]

@@ -10,6 +10,7 @@ use slipring_service::{Consistency, Rules, Service};
 use crate::batching::list::{Kind, Lists};
 use crate::commands::{Commands, Decoder};
 use crate::operation::forwarder::Forwarder;
+use crate::operation::run::{contain, transcode};
 use crate::operation::transaction::{Encoded, Owner, QuorumTransaction};
 use crate::operation::{Client, Operation, Steps, Typed};
 use crate::requests::item::batch::BatchItem;
@@ -78,6 +79,16 @@ impl Services {
     }
 }
 
+impl<S: Service> Of<S> {
+    #[inline(always)]
+    fn decode(&self, bytes: Bytes) -> Result<S::Request, Error> {
+        let request = transcode(S::NAME, || self.0.decode_request(bytes)).map_err(for_another_node)?;
+        // The sender may run another version. Later calls get the same request, so they cannot panic in a task of the node.
+        contain(S::NAME, || (self.0.access(&request), self.0.footprint(&request), self.0.query(&request)))?;
+        Ok(request)
+    }
+}
+
 impl<S: Service> Reader for Of<S> {
     fn read_into(
         &self,
@@ -86,20 +97,14 @@ impl<S: Service> Reader for Of<S> {
         request: Bytes,
         client: Forwarder,
     ) -> Result<(), Error> {
-        let request = self.0.decode_request(request).map_err(for_another_node)?;
+        let request = self.decode(request)?;
         let list = lists.choose(self.0.access(&request), Kind::of::<Typed<S>>());
         list.push(Typed::<S>::new(self.0, key, request, Some(Client::Peer(client)), None));
         Ok(())
     }
 
     fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error> {
-        Ok(Box::new(Typed::<S>::new(
-            self.0,
-            key,
-            self.0.decode_request(request).map_err(for_another_node)?,
-            None,
-            None,
-        )))
+        Ok(Box::new(Typed::<S>::new(self.0, key, self.decode(request)?, None, None)))
     }
 
     fn rules(&self) -> &'static dyn Rules {

@@ -198,8 +198,8 @@ impl Node {
     /// Withdraws the node from its sources of addresses, finishes the requests of clients, closes its ports, and stops.
     ///
     /// If other nodes have just joined, it first waits up to 20 seconds until they can serve without it.
-    /// It stays a member of its cluster, unless it was built with [`leave_on_stop`](crate::Builder::leave_on_stop). The folder is
-    /// free once all clones and buckets are dropped.
+    /// It stays a member of its cluster, unless it was built with [`leave_on_stop`](crate::Builder::leave_on_stop). Later requests
+    /// of any handle fail with `Unavailable`. The folder is free once all clones and buckets are dropped.
     ///
     /// # Errors
     /// Writes that could not reach the disk.

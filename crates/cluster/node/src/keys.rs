@@ -201,6 +201,7 @@ impl Node {
     /// `Invalid`: the bucket is not strong, the keys are in several shards, or the revision does not exist yet. `Unavailable`: the
     /// shard has no leader.
     pub async fn watch(&self, bucket: BucketId, watched: Watched) -> Result<Watch, Error> {
+        self.running.requests.check_open()?;
         self.check_no_application(bucket)?;
         let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.watch(bucket, watched).await
@@ -216,6 +217,7 @@ impl Node {
         prefix: Bytes,
         after: Option<WatchCursor>,
     ) -> Result<BucketWatch, Error> {
+        self.running.requests.check_open()?;
         self.check_no_application(bucket)?;
         let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.watch_all(bucket, prefix, after).await

@@ -193,6 +193,7 @@ impl Node {
 
     pub(crate) fn commit_edit(&self, edit: Edit) -> Boxed<'_, Result<Applied, Error>> {
         Boxed::new(async move {
+            self.running.requests.check_open()?;
             if let Some(Command::CreateBucket { policy, .. }) = edit.command() {
                 self.running.requests.check_policy(policy)?;
                 self.running.requests.check_room_for_bucket()?;
@@ -516,6 +517,8 @@ impl Node {
         // has received them.
         tell_peers(Request::Goodbye).await;
         leaving.await;
+        // A later write would miss the last sync, or wait for timers that no longer run.
+        self.running.requests.close();
         local.routing.group().shutdown().await;
         peering.tasks.stop();
         shards.stop();

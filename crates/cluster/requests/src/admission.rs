@@ -49,6 +49,7 @@ pub(crate) fn admit<S: Service>(
     request: &S::Request,
     options: &CallOptions,
 ) -> Result<Lookup, Error> {
+    requests.check_open()?;
     if name.len() > limits::KEY_BYTES_MAX {
         check_key(&record_name::key_of(name))?;
     }

@@ -8,6 +8,7 @@ pub(crate) mod pipeline;
 pub(crate) mod shared_transaction;
 pub(crate) mod transactor;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use crate::absences::Absences;
@@ -70,6 +71,8 @@ pub struct Requests {
     /// Large keys are read into their summaries by one task at a time, so that other tasks wait for one piece at most.
     pub(crate) summarizing: tokio::sync::Mutex<()>,
     pub(crate) long_runs: tokio::sync::Semaphore,
+    /// Whether the node has stopped. Its handles may outlive it.
+    is_closed: AtomicBool,
 }
 
 impl Requests {
@@ -100,7 +103,25 @@ impl Requests {
             load: Load::default(),
             summarizing: tokio::sync::Mutex::default(),
             long_runs: tokio::sync::Semaphore::new(LONG_RUNS_MAX),
+            is_closed: AtomicBool::new(false),
         }
+    }
+
+    /// Rejects all further requests of this node's clients.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Checks that the node has not stopped.
+    ///
+    /// # Errors
+    /// `Unavailable`: it has.
+    #[inline(always)]
+    pub fn check_open(&self) -> Result<(), Error> {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(Error::unavailable("the node has stopped; nothing was done: use a node that runs"));
+        }
+        Ok(())
     }
 
     /// Counts a request of a client of this node that has no answer yet. `is_alone`: it needs no other node.

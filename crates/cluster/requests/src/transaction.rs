@@ -186,7 +186,8 @@ impl Transaction {
         let Self { requests, bucket, together, options, body, .. } = self;
         let position = body.names().next().map(|name| Position::of(name)).unwrap_or_default();
         let view = requests.local.routing.load();
-        match check_resolved(&view, bucket).and_then(|()| Target::of(&view, bucket, position)) {
+        let checked = requests.check_open().and_then(|()| check_resolved(&view, bucket));
+        match checked.and_then(|()| Target::of(&view, bucket, position)) {
             // A conversion has changed the rules since the transaction began.
             Ok(target) if target.bucket.bucket.policy.together != together => {
                 body.answer(&requests, Err(slipring_replica::switching()));

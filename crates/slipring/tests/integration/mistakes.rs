@@ -98,3 +98,36 @@ async fn mistake_of_a_service_fails_only_its_request() -> Result<(), Error> {
     }
     node.shutdown().await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handles_of_a_stopped_node_do_nothing() -> Result<(), Error> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::builder(folder.path()).service(&CART).start().await.expect("it starts");
+    let strong = node.bucket("default")?;
+    let cache = node.bucket("cache")?;
+    let carts = BucketPolicy { service: "cart".to_owned(), ..BucketPolicy::durable() };
+    let carts = node.create_bucket("carts", carts).await?;
+    let mut transaction = carts.transaction();
+    let added_before = transaction.add(&CART, "ada".into(), Request::Fill);
+    node.clone().shutdown().await?;
+    transaction.run();
+    let results = [
+        added_before.await.map(drop),
+        carts.call(&CART, "ada", Request::Fill).await.map(drop),
+        cache.set("key", "late").await,
+        cache.get("key").await.map(drop),
+        strong.set("key", "late").await,
+        strong.hash("hash").set("field", "late").await.map(drop),
+        strong.lock("lock").inspect().await.map(drop),
+        strong.watch_all("", None).await.map(drop),
+        node.create_bucket("late", BucketPolicy::durable()).await.map(drop),
+    ];
+    for (number, result) in results.into_iter().enumerate() {
+        let error = result.expect_err("the node has stopped");
+        assert!(
+            error.kind == ErrorKind::Unavailable && error.message.contains("has stopped"),
+            "{number}: {error}"
+        );
+    }
+    Ok(())
+}

@@ -84,6 +84,7 @@ pub(crate) fn admit<C: Commands>(
     commands: &C,
     options: &CallOptions,
 ) -> Result<(), Error> {
+    requests.check_open()?;
     let bucket = target.bucket.bucket.id;
     check_rights(bucket, key, access_of(commands), || Footprint::Header)?;
     requests.hot_keys.note_shared(bucket, key, commands.is_read());

@@ -84,7 +84,7 @@ impl Bucket {
     /// }
     /// ```
     pub fn transaction(&self) -> Transaction {
-        Transaction(self.node.transaction(self.id).with(self.options))
+        Transaction::new(self.node.transaction(self.id).with(self.options))
     }
 
     /// Runs a transaction with conditions on keys of a strong bucket.

@@ -131,3 +131,22 @@ async fn handles_of_a_stopped_node_do_nothing() -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_that_is_awaited_before_the_run_fails_the_transaction() -> Result<(), Error> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::builder(folder.path()).service(&CART).start().await.expect("it starts");
+    let carts = BucketPolicy { service: "cart".to_owned(), ..BucketPolicy::durable() };
+    let carts = node.create_bucket("carts", carts).await?;
+    let mut transaction = carts.transaction();
+    let early = transaction.add(&CART, "ada".into(), Request::Fill).await;
+    let late = transaction.add(&CART, "ada".into(), Request::Fill);
+    transaction.run();
+    for result in [early, late.await] {
+        assert!(
+            result.is_err_and(|error| error.kind == ErrorKind::Invalid && error.message.contains("::run"))
+        );
+    }
+    assert_eq!(carts.call(&CART, "ada", Request::Total).await, Ok(0));
+    node.shutdown().await
+}

@@ -15,6 +15,7 @@ mod members;
 mod messages;
 mod peers;
 mod propose;
+mod quiet;
 mod recover;
 #[cfg(test)]
 mod sample;

@@ -23,6 +23,7 @@ use crate::engine::machine::Machine;
 use crate::engine::members::Landmark;
 use crate::engine::messages::{Answer, Call, Parcel, malformed};
 use crate::engine::peers::Peers;
+use crate::engine::quiet::quietly;
 use crate::engine::state::{self, State};
 use crate::engine::status::GroupStatus;
 use crate::engine::store::Store;
@@ -140,7 +141,7 @@ impl<M: Machine> Group<M> {
         let known_at_start = state.applied.max(store.committed().map_err(Error::of)?);
         let peers = Peers::open(store.clone(), courier).map_err(Error::of)?;
         let starting = Raft::new(me.1, Arc::new(config), peers.clone(), store, state);
-        let raft = Runtime::scope(settings.seed, starting).await.map_err(Error::of)?;
+        let raft = Runtime::scope(settings.seed, quietly(starting)).await.map_err(Error::of)?;
         Ok(Self {
             raft,
             peers,

@@ -7,11 +7,11 @@ use std::marker::PhantomData;
 use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder, leader_id_adv};
 use openraft::{ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
 use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt_tokio::TokioRuntime;
 use serde::{Deserialize, Serialize};
 use slipring_model::NodeId;
 
 use crate::engine::machine::Machine;
+use crate::engine::quiet::QuietRuntime;
 
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
@@ -24,7 +24,7 @@ pub(crate) type Payload<M> = EntryPayload<ProposalOf<M>, Membership>;
 pub(crate) type Entry<M> = openraft::Entry<LeaderId, Payload<M>>;
 pub(crate) type ProposalOf<M> = Proposal<<M as Machine>::Snapshot, <M as Machine>::Command>;
 /// The library's draws come from a seed, so that a simulation repeats them.
-pub(crate) type Runtime = DeterministicRng<TokioRuntime>;
+pub(crate) type Runtime = DeterministicRng<QuietRuntime>;
 
 /// One entry of the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -44,7 +44,7 @@ fn entry(byte: u8, newest: u8) -> NodeEntry {
 }
 
 /// A group of one, which leads.
-async fn founded(newest: u8) -> LayoutGroup {
+pub(crate) async fn founded(newest: u8) -> LayoutGroup {
     let database = Database::builder().create_with_backend(InMemoryBackend::new()).expect("a database");
     let layout = Layout::found(ClusterId::default(), 3, (node(1), entry(1, newest)));
     let (settings, me) = (Settings::default(), (node(1), 1));
@@ -57,7 +57,7 @@ fn epoch(group: &LayoutGroup) -> u64 {
     group.layout().borrow().as_ref().map_or(0, |layout| layout.epoch())
 }
 
-fn join(newest: u8) -> Command {
+pub(crate) fn join(newest: u8) -> Command {
     Command::AddNode { node: node(2), entry: entry(2, newest) }
 }
 

@@ -1,4 +1,5 @@
-//! The layout group across releases: stored formats and feature levels.
+//! The layout group from outside: stored formats, feature levels, and its log.
 
 mod format_0;
 mod levels;
+mod logging;

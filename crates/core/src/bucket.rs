@@ -3,16 +3,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slipring_apps::KV;
-use slipring_apps::kv::{Condition, Expiry, Request, Response};
+use slipring_apps::kv::{Condition, ExpireIf, Expiry, Request, Response};
 use slipring_apps::txn::{self, Outcome, TXN, Txn};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::{BucketWatch, CallOptions, Internals, Watch, WatchCursor, Watched};
 use slipring_service::{IntoBytes, Service};
 
 use crate::transaction::Transaction;
+
+/// The most reads of one [`Bucket::get_many`] that are under way at once.
+const CONCURRENT_READS_MAX: usize = 256;
 
 /// A handle for one bucket. Clones refer to the same bucket.
 ///
@@ -160,6 +164,27 @@ impl Bucket {
         }
     }
 
+    /// Returns the values of several keys, in their order. The reads share their messages, but are not of one instant. For that, use
+    /// [`Self::txn`].
+    ///
+    /// # Errors
+    /// The first error of [`Self::get`].
+    pub async fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        let keys: Vec<Bytes> = keys.into_iter().map(IntoBytes::into_bytes).collect();
+        let mut values = Vec::with_capacity(keys.len());
+        for keys in keys.chunks(CONCURRENT_READS_MAX) {
+            let mut reads = Vec::with_capacity(keys.len());
+            for key in keys {
+                reads.push(self.get(key.clone()));
+            }
+            values.extend(try_join_all(reads).await?);
+        }
+        Ok(values)
+    }
+
     /// Writes a value. It expires after the bucket's time to live, if the bucket has one.
     ///
     /// # Errors
@@ -178,21 +203,40 @@ impl Bucket {
         value: impl IntoBytes,
         ttl: Duration,
     ) -> Result<(), Error> {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let start_ms = self.node.wall_ms();
-        let request = Request::Set {
-            value: value.into_bytes(),
-            expiry: Expiry::At(start_ms.saturating_add(ttl_ms)),
-            condition: Condition::Always,
+        let value = value.into_bytes();
+        let condition = Condition::Always;
+        let set = |at| Request::Set {
+            value,
+            expiry: Expiry::At(at),
+            condition,
             returns_previous: false,
             seen: None,
         };
+        self.write_for(key.into_bytes(), ttl, set).await.map(drop)
+    }
+
+    /// Lets the value of a key expire after `ttl`, in place of its earlier TTL. Returns whether the key has a value.
+    ///
+    /// # Errors
+    /// `Invalid` if the key is a collection, and those of every method.
+    pub async fn expire(&self, key: impl IntoBytes, ttl: Duration) -> Result<bool, Error> {
+        let only = ExpireIf { none: false, some: false, later: false, earlier: false };
+        self.write_for(key.into_bytes(), ttl, |at| Request::Expire { at, only }).await
+    }
+
+    /// `request` gets the Unix millisecond at which the TTL ends. Returns whether it has written.
+    async fn write_for(
+        &self,
+        key: Bytes,
+        ttl: Duration,
+        request: impl FnOnce(u64) -> Request,
+    ) -> Result<bool, Error> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let start_ms = self.node.wall_ms();
+        let request = request(start_ms.saturating_add(ttl_ms));
         let node = Internals::of(&self.node);
-        match node
-            .call_with_ttl(&KV, self.id, key.into_bytes(), request, self.options, Some(start_ms))
-            .await?
-        {
-            Response::Written { .. } => Ok(()),
+        match node.call_with_ttl(&KV, self.id, key, request, self.options, Some(start_ms)).await? {
+            Response::Written { done, .. } => Ok(done),
             other => Err(refusal(&other)),
         }
     }
@@ -304,9 +348,25 @@ impl Bucket {
     /// # Errors
     /// `Invalid` if the value has no JSON form, and those of [`Self::set`].
     pub async fn set_json<T: Serialize + Sync>(&self, key: impl IntoBytes, value: &T) -> Result<(), Error> {
-        let encoded = serde_json::to_vec(value).map_err(|error| not_json("the new value", &error))?;
-        self.set(key, encoded).await
+        self.set(key, to_json(value)?).await
     }
+
+    /// Writes a value as JSON that expires after `ttl`.
+    ///
+    /// # Errors
+    /// Those of [`Self::set_json`].
+    pub async fn set_json_for<T: Serialize + Sync>(
+        &self,
+        key: impl IntoBytes,
+        value: &T,
+        ttl: Duration,
+    ) -> Result<(), Error> {
+        self.set_for(key, to_json(value)?, ttl).await
+    }
+}
+
+fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Error> {
+    serde_json::to_vec(value).map_err(|error| not_json("the new value", &error))
 }
 
 fn not_json(subject: &str, error: &serde_json::Error) -> Error {

@@ -1,10 +1,13 @@
 //! The handles of a program: their arguments, their traits and their methods.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use slipring::prelude::*;
 use slipring::{blobs, collections, events, logs, names, scans};
 use slipring_example_scores::Scores;
+
+const HOUR: Duration = Duration::from_secs(3_600);
 
 #[test]
 fn every_handle_fits_into_a_struct_that_derives_debug() {
@@ -37,4 +40,26 @@ async fn keys_and_values_may_be_borrowed() -> Result<(), Error> {
         node.shutdown().await
     });
     task.await.expect("no panic")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bucket_reads_many_keys_and_sets_ttls() -> Result<(), Error> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::builder(folder.path()).start().await.expect("it starts");
+    for bucket in [node.bucket("default")?, node.bucket("cache")?] {
+        bucket.set_json_for("1", &[1], HOUR).await?;
+        bucket.set_json_for("2", &[2], Duration::ZERO).await?;
+        bucket.set("3", "ends").await?;
+        bucket.set("299", "stays").await?;
+        assert!(bucket.expire("3", Duration::ZERO).await?);
+        assert!(bucket.expire("299", Duration::MAX).await?);
+        assert!(!bucket.expire("absent", HOUR).await?);
+        let keys: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+        let task = tokio::spawn(async move { bucket.get_many(&keys).await });
+        let mut expected = vec![None; 300];
+        expected.splice(1..2, [Some("[1]".into())]);
+        expected.splice(299.., [Some("stays".into())]);
+        assert_eq!(task.await.expect("no panic")?, expected);
+    }
+    node.shutdown().await
 }

@@ -1,8 +1,11 @@
-//! The handles for locks and queues, in their own buckets or in a strong bucket of the program, and for unique names, audit logs and blobs.
+//! The handles for locks, queues and rate limits, in their own buckets or in a bucket of the program, and for unique names, audit logs and blobs.
+
+use std::time::Duration;
 
 use slipring_apps::blobs::{BlobBucket, Blobs};
 #[cfg(feature = "federation")]
 use slipring_apps::federation::{Federation, federation_of};
+use slipring_apps::limiter::{Limiter, RateLimiter, limiter_at};
 use slipring_apps::lock::{Lock, Locks, lock_at};
 #[cfg(feature = "logs")]
 use slipring_apps::logs::{Log, Logs};
@@ -76,6 +79,14 @@ impl Node {
     /// `Unavailable`: the bucket is missing, and the layout group has no majority.
     pub async fn queue(&self, name: impl IntoBytes) -> Result<Queue, Error> {
         Ok(queue_at(self.member(), self.member().own_bucket::<Queues>().await?, name.into_bytes()))
+    }
+
+    /// A limit of `count` requests in each `period`, for any number of keys in the bucket `limits`. Creates that bucket if it is missing.
+    ///
+    /// # Errors
+    /// `Unavailable`: the bucket is missing, and the layout group has no majority.
+    pub async fn limiter(&self, count: u64, period: Duration) -> Result<RateLimiter, Error> {
+        Ok(limiter_at(self.member(), self.member().own_bucket::<Limiter>().await?, count, period))
     }
 
     /// The names that are unique over all clusters of this node's federation. They also work in a single cluster.
@@ -200,6 +211,13 @@ impl Bucket {
     #[must_use]
     pub fn lock(&self, name: impl IntoBytes) -> Lock {
         lock_at(&self.node, self.id, name.into_bytes())
+    }
+
+    /// A rate limit in this bucket, which must belong to the service `limiter`. See [`Node::limiter`]. The options of [`Bucket::with`]
+    /// do not apply.
+    #[must_use]
+    pub fn limiter(&self, count: u64, period: Duration) -> RateLimiter {
+        limiter_at(&self.node, self.id, count, period)
     }
 
     /// The queue on a key of this bucket, which must be strong. See [`Node::queue`]. The options of [`Bucket::with`] do not apply.

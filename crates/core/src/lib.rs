@@ -95,6 +95,7 @@ pub use error::StartError;
 pub use node::{DatabaseNumber, Node};
 #[cfg(feature = "federation")]
 pub use slipring_apps::federation::{ClusterStatus, Federation, FederationStatus, Lag};
+pub use slipring_apps::limiter::{LimitDecision, RateLimiter};
 pub use slipring_apps::lock::{Holding, Lock};
 pub use slipring_apps::queue::{Message, NewMessage, Queue, Receipt, Sent, Stats as QueueStats};
 #[cfg(feature = "http")]

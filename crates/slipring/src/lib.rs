@@ -43,10 +43,10 @@ mod guide {}
 
 pub use slipring_core::{
     Addresses, Bucket, BucketPolicy, BucketSpec, BucketWatch, Builder, CallOptions, Changed, ClusterStatus,
-    DatabaseNumber, Error, ErrorKind, Federation, FederationStatus, Holding, IntoBytes, Lag, Lock, Message,
-    Nearest, NewMessage, Node, Queue, QueueStats, Receipt, RemoteBucket, Sent, StartError, Transaction,
-    Watch, WatchCursor, Watched, blobs, collections, discovery, events, logs, names, policy, prelude, scans,
-    service, transport, txn,
+    DatabaseNumber, Error, ErrorKind, Federation, FederationStatus, Holding, IntoBytes, Lag, LimitDecision,
+    Lock, Message, Nearest, NewMessage, Node, Queue, QueueStats, RateLimiter, Receipt, RemoteBucket, Sent,
+    StartError, Transaction, Watch, WatchCursor, Watched, blobs, collections, discovery, events, logs, names,
+    policy, prelude, scans, service, transport, txn,
 };
 
 /// Runs the command line of `slipring` in this process, and returns its exit code. `program` adds your services to the node.

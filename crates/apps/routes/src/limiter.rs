@@ -1,14 +1,16 @@
-//! The rate limiter over HTTP and gRPC, and its decision while replicas are away.
+//! The rate limiter for programs and over HTTP and gRPC, and its decision while replicas are away.
 
 mod decision;
 #[cfg(feature = "http")]
 mod grpc;
+mod handle;
 #[cfg(feature = "http")]
 mod http;
 
 #[cfg(feature = "http")]
 pub(crate) use decision::verdict;
 pub use decision::{DecidedBy, Decision, Question, decide};
+pub use handle::{LimitDecision, RateLimiter, limiter_at};
 pub use slipring_coordination::limiter::*;
 #[cfg(feature = "http")]
 use slipring_http::Routes;

@@ -63,3 +63,25 @@ async fn bucket_reads_many_keys_and_sets_ttls() -> Result<(), Error> {
     }
     node.shutdown().await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn feature_80_limiter_counts_the_requests_of_each_key() -> Result<(), Error> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::builder(folder.path()).start().await.expect("it starts");
+    let limiter = node.limiter(3, HOUR).await?;
+    assert_eq!(limiter.take("ada", 2).await?.remaining, 1);
+    let refused = limiter.take("ada", 2).await?;
+    assert!(!refused.is_allowed && refused.retry_after.is_some_and(|wait| wait <= HOUR / 3), "{refused:?}");
+    assert!(limiter.take("bob", 3).await?.is_allowed);
+    assert!(!limiter.take("eve", u64::MAX).await?.is_allowed);
+    limiter.reset("ada").await?;
+    assert!(limiter.take("ada", 3).await?.is_allowed);
+
+    assert!(!limiter.clone().burst(1).take("burst", 2).await?.is_allowed);
+    let window = node.bucket("limits")?.limiter(1, HOUR).window().fail_open();
+    assert!(window.take("window", 1).await?.is_allowed && !window.take("window", 1).await?.is_allowed);
+    for invalid in [window.burst(2), node.limiter(0, HOUR).await?, node.limiter(1, Duration::ZERO).await?] {
+        assert!(invalid.take("ada", 1).await.is_err_and(|error| error.kind == ErrorKind::Invalid));
+    }
+    node.shutdown().await
+}

@@ -51,6 +51,16 @@ impl Node {
         sources.set_folder(folder.into());
         Builder::new(sources)
     }
+
+    /// Creates a builder for a node without a folder. It keeps all buckets in memory, also those whose policy asks for a disk.
+    ///
+    /// Each start is a new member without data. In a cluster, call [`Builder::leave_on_stop`], so that its copies move first.
+    #[must_use]
+    pub fn in_memory() -> Builder {
+        let mut sources = Sources::default();
+        sources.embedding.is_in_memory = true;
+        Builder::new(sources)
+    }
 }
 
 /// The cluster.

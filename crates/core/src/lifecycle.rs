@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use slipring_discovery::Discovery;
 use slipring_model::Error;
 use slipring_node::Node;
-use slipring_storage::{DataDir, DiskEngine, Engine};
+use slipring_storage::{DataDir, Engine};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -31,8 +31,9 @@ pub(crate) struct Lifecycle {
     /// Whether the process ends with its node, so that nothing needs to be cleaned up.
     pub(crate) ends_process: bool,
     pub(crate) runtime: Handle,
-    pub(crate) disk: Weak<DiskEngine>,
-    pub(crate) folder: Arc<DataDir>,
+    pub(crate) disk: Weak<dyn Engine>,
+    /// Absent if the node is in memory.
+    pub(crate) folder: Option<Arc<DataDir>>,
 }
 
 /// The ports, tasks and announcements of a node.
@@ -80,7 +81,7 @@ impl Drop for Lifecycle {
             return;
         };
         tracing::warn!(
-            folder = %self.folder.path().display(),
+            folder = self.folder.as_ref().map(|folder| tracing::field::display(folder.path().display())),
             "the node was dropped without `Node::shutdown`, so it runs and locks its folder until the program ends, which the other \
              nodes then count as a failure; keep the node, and call that method"
         );
@@ -88,7 +89,7 @@ impl Drop for Lifecycle {
         if let Some(Err(error)) = self.disk.upgrade().map(|disk| disk.make_durable()) {
             tracing::error!(%error, "the last writes of the dropped node are not forced to disk");
         }
-        let (node, folder) = (self.node.clone(), Arc::clone(&self.folder));
+        let (node, folder) = (self.node.clone(), self.folder.clone());
         // A program may start a node only as a member that stores data, or keep only the handle of a log or of blobs.
         self.runtime.spawn(async move {
             let _has_ended = node.stopped().wait_for(Option::is_some).await.is_ok();

@@ -338,6 +338,7 @@ impl Settings {
 
     fn validate(&self) -> anyhow::Result<()> {
         self.check_features()?;
+        self.check_folder()?;
         self.check_ports()?;
         check_settings(&self.node()?)?;
         if !(open_files::CLIENTS_MIN..=limits::CONNECTIONS_MAX).contains(&self.connections) {

@@ -112,7 +112,7 @@ impl Launch {
         settings.tls_files()?.map(|files| files.read()).transpose()?;
         settings.disk_key()?;
         let inputs = Inputs::read(settings, self.parts.password.clone(), hooks)?;
-        if !DataDir::is_used(&settings.data) {
+        if !settings.folder().is_some_and(DataDir::is_used) {
             join_token::given(settings)?;
             if inputs.needs_users(settings) && !settings.has_seeds() {
                 return Err(slipring_node::StartError::NoUsers.into());
@@ -154,7 +154,7 @@ async fn start(
     let mut reload = Reload::new(settings.clone(), sources, Arc::clone(&hooks))?;
     let inputs = Inputs::read(settings, parts.password.take(), &*hooks)?;
     let mut connections = connections(settings, &*hooks)?;
-    let directory = hooks.claim(settings)?;
+    let directory = settings.folder().map(|_| hooks.claim(settings)).transpose()?;
 
     let ports = ports::bind(settings).await?;
     let listens = ports.listens()?;
@@ -167,10 +167,13 @@ async fn start(
     let socket = ports.clients.socket.as_ref().map(|(file, _)| file.path().to_owned());
     let loading = Loading::begin(ports.clients, reload.tls());
 
-    let (seeds, boards) = inputs::sources(settings, Some(directory.path()))?;
+    let (seeds, boards) = inputs::sources(settings, settings.folder())?;
     let seeds = parts.discovery.take().unwrap_or_else(|| Arc::new(seeds));
-    let rendezvous = Arc::new(inputs::rendezvous(settings, Some(directory.path()))?);
-    let Stores { disk, memory, meta, resize } = Stores::open(settings, &directory)?;
+    let rendezvous = Arc::new(inputs::rendezvous(settings, settings.folder())?);
+    let Stores { disk, memory, meta, resize } = match &directory {
+        Some(directory) => Stores::open(settings, directory)?,
+        None => Stores::in_memory(settings)?,
+    };
     let weak_disk = Arc::downgrade(&disk);
     let own_disk = Arc::clone(&disk);
     let own_meta = meta.clone();
@@ -205,9 +208,11 @@ async fn start(
         .clients(settings.clients(connections))
         .need_users(inputs.needs_users(settings))
         .secret(inputs.secret);
-    let builder = entering::configured(builder, settings, parts, &directory)?;
+    let builder = entering::configured(builder, settings, parts, directory.as_ref())?;
     let entering = async {
-        former::await_room(&directory, &*own_disk, &own_meta).await?;
+        if let Some(directory) = &directory {
+            former::await_room(directory, &*own_disk, &own_meta).await?;
+        }
         let node = entering::enter(builder, settings, &seeds, token, is_member).await?;
         let prepared = entering::prepare(&node, settings, inputs.password).await;
         anyhow::Ok((prepared.and_then(|()| exposure::check_users(settings, &node)), node))
@@ -266,7 +271,7 @@ async fn start(
         ends_process: settings.embedding.is_command_line,
         runtime: tokio::runtime::Handle::current(),
         disk: weak_disk,
-        folder: Arc::new(directory),
+        folder: directory.map(Arc::new),
     };
     let node = Node::new(lifecycle, listens.redis, listens.http);
     Ok(Some(Started { node, peer_listens: listens.peer, s3: s3_address, sentinel, socket }))

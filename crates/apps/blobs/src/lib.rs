@@ -29,6 +29,7 @@ mod journal;
 mod leases;
 mod ledger;
 mod limits;
+mod memory_files;
 mod message;
 mod metrics;
 mod mount;
@@ -61,6 +62,7 @@ pub use limits::{
     ATTRIBUTES_BYTES_MAX, BLOB_BYTES_MAX, DEFAULT_BUCKET, INLINE_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX,
     PARTS_MAX,
 };
+pub use memory_files::MemoryFiles;
 pub use range::Wanted;
 pub use reader::{Blob, Reader, Sample};
 pub use slipring_catalog::erasure::{Content, Hash};

@@ -1,6 +1,7 @@
 //! What a program has chosen besides the settings, and the settings that need a feature of this crate.
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use anyhow::bail;
 use slipring_node::SettingError;
@@ -14,6 +15,8 @@ pub(crate) struct Embedding {
     pub(crate) is_command_line: bool,
     /// Whether the client ports are open even if no source sets them.
     pub(crate) has_server_ports: bool,
+    /// Whether the node has no data directory.
+    pub(crate) is_in_memory: bool,
     pub(crate) has_own_transport: bool,
     pub(crate) has_own_discovery: bool,
     /// The addresses of the Redis ports and of the HTTP port, in place of `bind`.
@@ -39,6 +42,34 @@ impl Settings {
         for (name, is_used, feature, is_built) in needs {
             if is_used && !is_built {
                 bail!(SettingError::new(name, format!("needs the feature `{feature}` of slipring-core")));
+            }
+        }
+        Ok(())
+    }
+
+    /// The data directory, unless the node is in memory.
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        (!self.embedding.is_in_memory).then_some(&self.data)
+    }
+
+    /// Refuses a setting that would have no effect without a data directory.
+    pub(super) fn check_folder(&self) -> anyhow::Result<()> {
+        let is_data_set = self
+            .origins
+            .iter()
+            .any(|origin| origin.name == "data" && !matches!(origin.source, "default" | "profile"));
+        let needs = [
+            ("data", is_data_set),
+            ("disk_key_file", !self.disk_key_file.as_os_str().is_empty()),
+            // Clients would have no file with the certificate of the cluster's CA.
+            ("tls", self.is_tls_automatic()),
+        ];
+        for (name, is_used) in needs {
+            if is_used && self.embedding.is_in_memory {
+                bail!(SettingError::new(
+                    name,
+                    "needs a folder; remove it, or call `Node::builder` in place of `Node::in_memory`"
+                ));
             }
         }
         Ok(())

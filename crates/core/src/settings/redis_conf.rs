@@ -141,7 +141,8 @@ impl RedisConf {
         }
         if let Some(place) = &self.replica_at {
             ensure!(
-                settings.join.iter().any(|source| !source.is_empty()) || DataDir::is_used(&settings.data),
+                settings.join.iter().any(|source| !source.is_empty())
+                    || settings.folder().is_some_and(DataDir::is_used),
                 "{place}: replicaof marks a replica, but this node would found a separate cluster; add --join with the node \
                  that replaces the primary, and remove the line"
             );

@@ -25,12 +25,13 @@ const NAMES_FILE: &str = "declared-users";
 
 /// Waits until the cluster has all that the file declares, and none of the logins that it no longer declares. Several nodes may
 /// do this at once.
-pub(crate) async fn apply(node: &Node, conf: &RedisConf, data: &Path) -> Result<(), StartError> {
+pub(crate) async fn apply(node: &Node, conf: &RedisConf, data: Option<&Path>) -> Result<(), StartError> {
     if !conf.is_given {
         return Ok(());
     }
     Internals::of(node).accounts().disable(&conf.users.disabled);
 
+    let Some(data) = data else { return change_cluster(node, conf, &BTreeSet::new()).await };
     let path = data.join(NAMES_FILE);
     let unusable = |error: io::Error| StartError::Settings(format!("cannot use {}: {error}", path.display()));
     let names = conf.users.names().into_iter().filter(|name| *name != DEFAULT_USER);

@@ -27,7 +27,7 @@ pub(super) fn configured(
     builder: Builder,
     settings: &Settings,
     parts: Parts,
-    directory: &DataDir,
+    directory: Option<&DataDir>,
 ) -> anyhow::Result<Builder> {
     let mut builder = builder
         .cache_replicas(settings.cache_replicas()?)
@@ -36,10 +36,12 @@ pub(super) fn configured(
         .replace_self(settings.replace_self)
         .hold_upgrade(settings.hold_upgrade)
         .cluster_settings(settings.of_cluster()?)
-        .former_stores(Arc::new(FormerFolder::of(directory)))
         .background_cap(settings.background_cap())
         .expect(settings.expect.0)
         .found(settings.found);
+    if let Some(directory) = directory {
+        builder = builder.former_stores(Arc::new(FormerFolder::of(directory)));
+    }
     let policy = settings.default_policy()?;
     builder = builder.default_policy(settings.with_size_limit(settings.with_reads(policy)?)?);
     builder = slipring_apps::install(builder);
@@ -49,8 +51,13 @@ pub(super) fn configured(
 
         let mut of_blobs = blobs::Settings::default();
         of_blobs.repair_after = Duration::from_millis(settings.blob_repair_after_ms);
-        let folder = blobs::Folder::within(directory.path(), directory.key_for("shards of blobs"));
-        builder = blobs::install(builder, Arc::new(folder), of_blobs);
+        let files: Arc<dyn blobs::ShardFiles> = match directory {
+            Some(directory) => {
+                Arc::new(blobs::Folder::within(directory.path(), directory.key_for("shards of blobs")))
+            }
+            None => Arc::new(blobs::MemoryFiles::new(settings.bucket_memory_bytes())),
+        };
+        builder = blobs::install(builder, files, of_blobs);
     }
     #[cfg(feature = "redis")]
     {
@@ -118,7 +125,7 @@ pub(super) async fn prepare(
         )
         .await;
     }
-    declared::apply(node, &settings.redis_conf, &settings.data).await?;
+    declared::apply(node, &settings.redis_conf, settings.folder()).await?;
     // A signal during this wait would end the node without a hand-over.
     if waits && !node.cluster_settings().leave_on_stop {
         await_share(node).await;

@@ -20,6 +20,14 @@ pub(crate) fn of(settings: &Settings, is_member: bool, hooks: &dyn Hooks) -> any
             hooks.note(&format!("{error:#}; this node is a member already, so it starts without a token"));
             Ok(None)
         }
+        // Such a node must start even if no file can be written. Others can join it with a token that it creates.
+        Err(error)
+            if settings.embedding.is_in_memory
+                && !settings.has_seeds()
+                && matches!(error.downcast_ref(), Some(StartError::Token(_))) =>
+        {
+            Ok(None)
+        }
         token => token,
     }
 }

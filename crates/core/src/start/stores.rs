@@ -1,10 +1,10 @@
 //! Opens the stores of a node, with the limits of its settings.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use slipring_node::{Node, ReturnTicket};
-use slipring_storage::{DataDir, DiskEngine, MemoryEngine, MetaStore};
+use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore};
 use tokio::time::Instant;
 
 use super::former::FormerFolder;
@@ -16,13 +16,28 @@ const CLOSING_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The stores of a node.
 pub(super) struct Stores {
-    pub(super) disk: Arc<DiskEngine>,
+    /// The engine of the buckets whose policy asks for a disk.
+    pub(super) disk: Arc<dyn Engine>,
     pub(super) memory: Arc<MemoryEngine>,
     pub(super) meta: MetaStore,
     pub(super) resize: Resize,
 }
 
 impl Stores {
+    /// Empty stores for a node without a data directory.
+    pub(super) fn in_memory(settings: &Settings) -> anyhow::Result<Self> {
+        let disk = Arc::new(MemoryEngine::new());
+        let memory = Arc::new(MemoryEngine::new());
+        let engines = [Arc::downgrade(&disk), Arc::downgrade(&memory)];
+        let resize = Box::new(move |settings: &Settings| {
+            for engine in engines.iter().filter_map(Weak::upgrade) {
+                engine.set_limit(settings.bucket_memory_bytes());
+            }
+        });
+        resize(settings);
+        Ok(Self { disk, memory, meta: MetaStore::in_memory()?, resize })
+    }
+
     pub(super) fn open(settings: &Settings, directory: &DataDir) -> anyhow::Result<Self> {
         if directory.has_meta()? && ReturnTicket::is_due(&directory.meta()?)? {
             directory.set_aside()?;
@@ -56,14 +71,13 @@ impl Stores {
 }
 
 /// Closes the records as soon as the tasks of a failed start have ended.
-pub(super) async fn close(mut disk: Arc<DiskEngine>) {
+pub(super) async fn close(disk: Arc<dyn Engine>) {
     let deadline = Instant::now() + CLOSING_PATIENCE;
     loop {
         // A task that is cancelled ends at its next turn.
         tokio::time::sleep(CLOSING_INTERVAL).await;
-        match Arc::try_unwrap(disk) {
-            Err(shared) if Instant::now() < deadline => disk = shared,
-            _ => return,
+        if Arc::strong_count(&disk) == 1 || Instant::now() >= deadline {
+            return;
         }
     }
 }

@@ -9,6 +9,7 @@ mod commands;
 mod compatibility;
 mod discovery;
 mod handles;
+mod in_memory;
 mod mistakes;
 mod regions;
 mod seats;

@@ -45,6 +45,14 @@ impl MetaStore {
         Ok(Self { place, database: Arc::new(database) })
     }
 
+    /// An empty store that is lost when it is dropped.
+    ///
+    /// # Errors
+    /// As [`Self::with_backend`].
+    pub fn in_memory() -> Result<Self, Error> {
+        Self::with_backend(redb::backends::InMemoryBackend::new())
+    }
+
     /// Opens the store on the given backend.
     ///
     /// # Errors

@@ -55,14 +55,16 @@ impl HttpPort {
         #[cfg(feature = "s3")]
         let http = async { _ = tokio::join!(http, s3) };
         companions.http.spawn(http);
-        let data = settings.data.canonicalize()?;
+        companions.tasks.spawn(limits.watch(node.clone()));
+        // Local commands find the node, and the token of its owner, through its data directory.
+        let Some(folder) = settings.folder() else { return Ok(()) };
+        let data = folder.canonicalize()?;
         let about =
             Description { data, http: address, needs_tls: settings.requires_tls()?, needs_login: true };
         let gateways = local_socket::Gateways { http: to_http, redis };
         // Without an HTTP port, commands still look for the node under the usual number.
         let port = address.map_or(settings.http_port, |address| address.port());
         companions.tasks.spawn(local_socket::serve(node.clone(), about, port, gateways));
-        companions.tasks.spawn(limits.watch(node.clone()));
         Ok(())
     }
 }

@@ -87,6 +87,7 @@ mod reload;
 pub mod scans;
 mod settings;
 mod start;
+mod test_cluster;
 mod transaction;
 
 pub use bucket::Bucket;
@@ -104,6 +105,7 @@ pub use slipring_model::{BucketPolicy, BucketSpec, Error, ErrorKind};
 pub use slipring_node::{BucketWatch, CallOptions, Changed, Watch, WatchCursor, Watched};
 pub use slipring_ring::Addresses;
 pub use slipring_service::IntoBytes;
+pub use test_cluster::TestCluster;
 pub use transaction::Transaction;
 
 /// Large values, from [`Node::blobs`].

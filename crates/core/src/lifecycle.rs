@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use slipring_discovery::Discovery;
 use slipring_model::Error;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_storage::{DataDir, Engine};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -55,6 +55,14 @@ pub(crate) struct Companions {
 impl Lifecycle {
     pub(crate) fn reload(&self) -> Result<(), Error> {
         slipring_tasks::block_in_place(|| self.reload.lock().read_all(&self.node))
+    }
+
+    /// Ends the node at once, unless its stop has begun.
+    pub(crate) fn kill(&self) {
+        let Some(companions) = self.companions.lock().take() else { return };
+        let _runtime = self.runtime.enter();
+        Internals::of(&self.node).kill();
+        companions.stopping.send_replace(true);
     }
 
     pub(crate) fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {

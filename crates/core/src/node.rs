@@ -49,6 +49,10 @@ impl Node {
         &self.0.node
     }
 
+    pub(crate) fn kill(&self) {
+        self.0.lifecycle.kill();
+    }
+
     /// The bucket with this name. A new cluster has `default`, on disk, and `cache`, in memory.
     ///
     /// # Errors

@@ -45,8 +45,8 @@ pub use slipring_core::{
     Addresses, Bucket, BucketPolicy, BucketSpec, BucketWatch, Builder, CallOptions, Changed, ClusterStatus,
     DatabaseNumber, Error, ErrorKind, Federation, FederationStatus, Holding, IntoBytes, Lag, LimitDecision,
     Lock, Message, Nearest, NewMessage, Node, Queue, QueueStats, RateLimiter, Receipt, RemoteBucket, Sent,
-    StartError, Transaction, Watch, WatchCursor, Watched, blobs, collections, discovery, events, logs, names,
-    policy, prelude, scans, service, transport, txn,
+    StartError, TestCluster, Transaction, Watch, WatchCursor, Watched, blobs, collections, discovery, events,
+    logs, names, policy, prelude, scans, service, transport, txn,
 };
 
 /// Runs the command line of `slipring` in this process, and returns its exit code. `program` adds your services to the node.

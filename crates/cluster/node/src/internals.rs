@@ -35,6 +35,23 @@ impl<'n> Internals<'n> {
         Node { running: self.node.running.clone(), _owner: Some(owner) }
     }
 
+    /// Ends the node as a crash would look to its peers: it hands nothing over, and says no goodbye. Needs a runtime.
+    pub fn kill(self) {
+        let running = self.node.running.clone();
+        running.requests.close();
+        running.local.peering.transport().shutdown();
+        running.local.peering.tasks.finish("the node was killed".to_owned());
+        running.stopping.send_replace(true);
+        slipring_tasks::spawn(async move {
+            let local = &running.local;
+            // The callers in this process outlive the node, and only its timers can fail their requests.
+            running.finish_requests(local.now().after(2 * local.timeouts.request)).await;
+            local.peering.tasks.stop();
+            running.shards.stop();
+            local.routing.group().shutdown().await;
+        });
+    }
+
     /// The requests of the node's clients since its start.
     #[must_use]
     pub fn load(self) -> OwnLoad {

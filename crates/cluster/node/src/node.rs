@@ -497,11 +497,7 @@ impl Node {
         shards.hand_over().await;
         let deadline = local.now().after(local.timeouts.request);
         let leaving = peering.gossip.leave();
-        let finished = async || {
-            while self.running.in_flight() > 0 && local.now() < deadline {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
+        let finished = || self.running.finish_requests(deadline);
         finished().await;
         let view = local.view();
         let tell_peers = |request: Request| {

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use crate::channels::Channels;
 use parking_lot::{Mutex, RwLock};
@@ -14,7 +15,7 @@ use prometheus_client::registry::Registry;
 use slipring_accounts::Accounts;
 use slipring_bootstrap::Bootstrap;
 use slipring_clients::Quotas;
-use slipring_model::Space;
+use slipring_model::{Moment, Space};
 use slipring_raft_host::Shards;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_requests::{Copies, LocalNode, Ranges, Requests};
@@ -181,6 +182,13 @@ impl Running {
     pub(crate) fn measure_buckets(&self) -> Vec<bucket_figures::Measured> {
         let archived_logs = self.archived_logs.lock().clone();
         Sources { local: &self.local, shards: &self.shards, archived_logs }.measure()
+    }
+
+    /// Waits until all requests have their answers, but no longer than until `deadline`.
+    pub(crate) async fn finish_requests(&self, deadline: Moment) {
+        while self.in_flight() > 0 && self.local.now() < deadline {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
     }
 
     /// Updates the counters of logins, quotas and channels.

@@ -1,5 +1,8 @@
-//! Nodes without a folder.
+//! Nodes without a folder, alone and as a cluster for tests.
 
+use std::time::Duration;
+
+use slipring::TestCluster;
 use slipring::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,4 +43,32 @@ async fn settings_that_need_a_folder_are_rejected() {
         let error = Node::in_memory().set(name, value).start().await.expect_err(name).to_string();
         assert!(error.contains(name) && error.contains("needs a folder"), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_for_tests_outlives_a_killed_node() -> Result<(), Box<dyn std::error::Error>> {
+    let mut cluster = TestCluster::start(3, |builder| builder.set("partition_bits", 3)).await?;
+    let durable = cluster.node(1).create_bucket("durable", BucketPolicy::durable()).await?;
+    durable.set("ada", "Lovelace").await?;
+    let killed = cluster.node(0).bucket("default")?;
+    killed.set("ada", "Lovelace").await?;
+    let under_way = tokio::spawn({
+        let killed = killed.clone();
+        async move { while killed.add("count", 1).await.is_ok() {} }
+    });
+    cluster.kill(0);
+    assert_eq!(durable.get("ada").await?, Some("Lovelace".into()), "a quorum needs no failover");
+    under_way.await?;
+    assert!(killed.get("ada").await.is_err_and(|error| error.kind == ErrorKind::Unavailable));
+
+    let survivor = cluster.node(1).bucket("default")?;
+    let healed = async {
+        while survivor.set("grace", "Hopper").await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), healed).await?;
+    assert_eq!(survivor.get("ada").await?, Some("Lovelace".into()));
+    assert_eq!(cluster.add().await?, 3);
+    Ok(())
 }

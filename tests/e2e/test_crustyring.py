@@ -1,4 +1,4 @@
-"""crustyring's gRPC service, for a client that knows only its field numbers and for one that uses reflection."""
+"""crustyring's gRPC services, for a client that knows only its field numbers and for one that uses reflection."""
 
 import contextlib
 
@@ -79,3 +79,13 @@ def test_calls_between_nodes_name_the_call_for_clients(clients, method):
         list(clients[0](f"dht.DhtNode/{method}"))
     assert caught.value.code() == grpc.StatusCode.UNIMPLEMENTED
     assert method in caught.value.details() and "QueryDht" in caught.value.details()
+
+
+@pytest.mark.feature_83
+def test_registry_lists_the_urls_of_all_nodes(cluster, clients):
+    listed = clients[1]("registry.Registry/GetConnectedNodes").nodes
+    assert sorted(node.addr for node in listed) == sorted(f"http://{node.http}" for node in cluster.nodes)
+    assert len({node.id for node in listed}) == len(cluster.nodes)
+    encoded = clients[0].channel.unary_unary("/registry.Registry/GetConnectedNodes")(b"", timeout=PATIENCE)
+    assert encoded.startswith(bytes([1 << 3 | 2])) and field(2, listed[0].addr.encode()) in encoded
+    assert refused(clients[0], "registry.Registry/RegisterNode").code == grpc.StatusCode.UNIMPLEMENTED

@@ -1,4 +1,4 @@
-//! HTTP routes and a gRPC service that clients of older systems use, over the buckets `default` and `cache`.
+//! HTTP routes and gRPC services that clients of older systems use, over the buckets `default` and `cache`.
 //!
 //! `docs/reference/other-systems.md` compares them with the originals.
 
@@ -8,8 +8,9 @@ mod kv;
 mod local_entries;
 mod members;
 mod quorum;
+mod registry;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
@@ -17,6 +18,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use serde_json::value::RawValue;
+use slipring_http::grpc::services_of;
 use slipring_http::{Failure, Routes, bucket_of, erased, parse_json};
 use slipring_kv::Found;
 use slipring_model::Error;
@@ -31,6 +33,9 @@ const OPENAPI: &str = include_str!("compatibility/openapi.json");
 
 /// The header of a response with the number of copies that had acknowledged a change. More may have stored it.
 const ACKS: &str = "slipring-acks";
+
+/// The descriptors of both gRPC services. Protobuf reads two messages in a row as their union.
+static DESCRIPTORS: LazyLock<Vec<u8>> = LazyLock::new(|| [dht::DESCRIPTORS, registry::DESCRIPTORS].concat());
 
 /// The routes.
 pub(crate) fn routes(node: &Node) -> Routes {
@@ -50,7 +55,8 @@ pub(crate) fn routes(node: &Node) -> Routes {
         )
         .route("/peers", get(erased(members::peers)))
         .route_layer(Extension(local));
-    Routes { http, openapi: OPENAPI, grpc: dht::services(node) }
+    let grpc = services_of(&DESCRIPTORS, vec![dht::table(node), registry::table(node)]);
+    Routes { http, openapi: OPENAPI, grpc }
 }
 
 /// A key of a bucket, and the options of its request.

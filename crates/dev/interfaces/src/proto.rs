@@ -24,7 +24,7 @@ const HEADER: &str = "#![allow(missing_docs, unreachable_pub, reason = \"the gen
 const PACKAGE: &str = "slipring.v1";
 const PROTOS: &str = "proto/slipring/v1";
 /// The folders with generated code, with the package and the protos of each.
-const PARTS: [(&str, &str, &[&str]); 10] = [
+const PARTS: [(&str, &str, &[&str]); 11] = [
     (
         "crates/gateways/http/src/grpc/generated",
         PACKAGE,
@@ -39,6 +39,7 @@ const PARTS: [(&str, &str, &[&str]); 10] = [
     ("crates/apps/routes/src/logs/grpc/generated", PACKAGE, &["logs"]),
     ("crates/apps/routes/src/envoy/generated", "envoy.service.ratelimit.v3", &["rls"]),
     ("crates/apps/routes/src/compatibility/dht/generated", "dht", &["dht"]),
+    ("crates/apps/routes/src/compatibility/registry/generated", "registry", &["registry"]),
 ];
 /// The message that all parts share, and its Rust type outside of the first part.
 const SHARED: (&str, &str) = (".slipring.v1.Options", "::slipring_http::grpc::Options");

@@ -7,8 +7,7 @@ mod generated;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use slipring_http::grpc::{
-    self, Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, failed, invalid, refused, services_of,
-    wrong_response,
+    self, Call, MethodTable, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, failed, invalid, refused, wrong_response,
 };
 use slipring_model::limits::VALUE_BYTES_MAX;
 use slipring_node::accounts::{Right, check};
@@ -18,6 +17,7 @@ use tonic::{Code, Request, Response, Status};
 use super::without_queue;
 use crate::kv::strings::of_string;
 use crate::kv::{Condition, Expiry, KV, Precondition, Request as KvRequest, Response as KvResponse};
+pub(super) use generated::DESCRIPTORS;
 use generated::dht::{
     DhtNodeService, EncodedQuery, KeyValueEntry, NeighborRegisterInfo, NodeId, OperationType,
     PreviousNeighbors, Query, QueryResult,
@@ -28,13 +28,8 @@ const BUCKET: &str = "default";
 const NO_KEY: &str = "Key not present in database.";
 const NO_VALUE: &str = "Value not provided.";
 
-/// The service, with its descriptors.
-pub(super) fn services(node: &Node) -> Services {
-    let table = Dht(node.clone())
-        .into_table()
-        .request_bytes_max(REQUEST_BYTES_MAX)
-        .response_bytes_max(RESPONSE_BYTES_MAX);
-    services_of(generated::DESCRIPTORS, vec![table])
+pub(super) fn table(node: &Node) -> MethodTable {
+    Dht(node.clone()).into_table().request_bytes_max(REQUEST_BYTES_MAX).response_bytes_max(RESPONSE_BYTES_MAX)
 }
 
 struct Dht(Node);
@@ -107,7 +102,7 @@ fn failure(text: &str) -> Response<QueryResult> {
     Response::new(QueryResult { error: Some(text.to_owned()), value: None })
 }
 
-fn only_between_nodes(method: &str) -> Status {
+pub(super) fn only_between_nodes(method: &str) -> Status {
     // These calls would change the ring or bypass the rights to keys, so they count as administration.
     if let Err(error) = check(Right::Manage, None, &[], &[]) {
         return failed(error);

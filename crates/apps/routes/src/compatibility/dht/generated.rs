@@ -3,4 +3,4 @@
 pub(super) mod dht;
 
 /// The descriptors of everything in [`dht`]: an encoded `FileDescriptorSet`.
-pub(super) const DESCRIPTORS: &[u8] = include_bytes!("generated/dht.bin");
+pub(crate) const DESCRIPTORS: &[u8] = include_bytes!("generated/dht.bin");

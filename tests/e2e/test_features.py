@@ -22,7 +22,7 @@ RUST_TESTS = ROOT / "crates" / "slipring" / "tests"
 def test_each_feature_has_a_test():
     files = [*(ROOT / "tests" / "e2e").glob("test_*.py"), *RUST_TESTS.rglob("*.rs")]
     tested = {int(number) for file in files for number in re.findall(r"\bfeature_(\d+)", file.read_text())}
-    assert tested == set(features()) == {*range(1, 75), 76, 77, 78}
+    assert tested == set(features()) == {*range(1, 75), 76, 77, 78, *range(80, 84)}
 
 
 @pytest.mark.feature_73

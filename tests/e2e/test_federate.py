@@ -69,6 +69,23 @@ def last_words(node):
     return node.log.read_text()
 
 
+@pytest.mark.feature_82
+def test_replicator_gets_its_ids_its_addresses_and_its_copies(world):
+    def multiaddress(node):
+        return "/ip4/{}/tcp/{}".format(*node.peer.split(":"))
+
+    profile = ("--profile", "replicator")
+    first = world.node("cluster-1", extra=profile)
+    second = world.node("cluster-2", extra=(*profile, "--join", multiaddress(first) + "/p2p/QmPeer"))
+    start_at_once(first, second)
+    wait_until_formed([first, second])
+    for node in (first, second):
+        assert sorted(json.loads(ask(node, "GET", "/clusters")[1])) == ["cluster-1", "cluster-2"]
+        peers = {peer["cluster_id"]: peer["addresses"] for peer in json.loads(ask(node, "GET", "/peers")[1])}
+        assert peers == {"cluster-1": [multiaddress(first)], "cluster-2": [multiaddress(second)]}
+        assert json.loads(ask(node, "GET", "/v1/buckets/names")[1])["policy"]["replicas"] == 7
+
+
 def test_three_regions_form_through_one_peer(world):
     first = world.node("eu")
     others = [world.node(region, first) for region in ("eu", "us", "us", "asia", "asia")]

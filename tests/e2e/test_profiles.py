@@ -34,7 +34,11 @@ def test_profiles_are_ordinary_settings():
     assert place("--profile", "peer-ring", "--data", "own", PORT="3000") == (3000, 4445, "own")
     assert place("--profile", "dnd", "--peer-port", "5001") == (6000, 5001, "slipring-data-5001")
     assert place(SLIPRING_PROFILE="disperse", PORT="7947", HTTP_PORT="8001") == (8001, 7947, "slipring-data-7947")
-    for flag, value, advice in (("--dialect", "x", "dnd or disperse"), ("--cache-replicas", "8", "1 to 7, or all")):
+    assert place("--profile", "replicator", "--peer-port", "7947") == (8000, 7947, "slipring-data-7947")
+    for flag, value, advice in (
+        ("--dialect", "x", "disperse or replicator"),
+        ("--cache-replicas", "8", "1 to 7, or all"),
+    ):
         assert advice in run_command("config", flag, value, code=1)[1]
 
 

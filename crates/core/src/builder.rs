@@ -110,7 +110,9 @@ impl Builder {
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         let address = address.into();
+        // The start checks sources and multiaddresses.
         if !address.contains("://")
+            && !address.starts_with('/')
             && let Err(error) = StaticSeeds::new([address.clone()])
         {
             self.parts.invalid_address.get_or_insert(error);

@@ -13,7 +13,7 @@ use slipring_names::Response;
 use slipring_names::acceptor::{
     ACCEPTOR, Acceptor, Answer, Ask, Call, Claim, GATE, Progress, Record, Request, Seat,
 };
-use slipring_node::{CallOptions, Internals, Node};
+use slipring_node::{CallOptions, Dialect, Internals, Node};
 use slipring_service::Service;
 use slipring_tasks::Boxed;
 use tokio::sync::{Notify, watch};
@@ -118,7 +118,11 @@ impl Store {
         if let Some(loaded) = self.load().await? {
             return Ok(loaded);
         }
-        let policy = BucketPolicy { service: Acceptor::NAME.to_owned(), ..BucketPolicy::strong() };
+        let mut policy = BucketPolicy { service: Acceptor::NAME.to_owned(), ..BucketPolicy::strong() };
+        if self.node.cluster_settings().dialect == Dialect::Replicator {
+            // A cluster with fewer nodes stores a copy on each.
+            policy.replicas = slipring_model::limits::REPLICAS_MAX;
+        }
         if self.bucket().is_none() {
             Internals::of(&self.node)
                 .create_application_bucket(BUCKET, policy)

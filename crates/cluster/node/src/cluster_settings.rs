@@ -61,6 +61,8 @@ pub enum Dialect {
     Dnd,
     /// A change in `/cache` waits for all reachable copies, or stays on one node.
     Disperse,
+    /// `/peers` and `/clusters` show regions as the ids of clusters, and multiaddresses. A new bucket of names has the most copies.
+    Replicator,
 }
 
 /// One setting of the cluster, for operators.
@@ -134,7 +136,7 @@ impl ClusterSettings {
             return Err(format!("is no setting of the cluster; it has {}", names.join(", ")));
         };
         let changed: Self = serde_json::from_value(serde_json::json!(values)).map_err(|_| match former {
-            _ if name == "dialect" => "must be slipring, peer-ring, dnd or disperse",
+            _ if name == "dialect" => "must be slipring, peer-ring, dnd, disperse or replicator",
             Value::Bool(_) => "must be true or false",
             Value::Number(_) => "must be a whole number",
             Value::Array(_) => "must be a list of texts",

@@ -160,7 +160,7 @@ settings! {
         /// The number of partitions of a new cluster, as a power of two: 8 means 256 partitions. 1 to 14.
         partition_bits: u8 = 8, number::<u8>(), "SLIPRING_PARTITION_BITS";
         /// A set of settings for a new cluster, which any other source overrides. redis names the defaults: 16 strong databases.
-        /// quorum gives a bucket default with quorums, and the cache as database 1. peer-ring, dnd and disperse give the dialect,
+        /// quorum gives a bucket default with quorums, and the cache as database 1. peer-ring, dnd, disperse and replicator give the dialect,
         /// the ports, the buckets and the promises of those systems, and the data directory slipring-data-PORT, after the port for peers.
         profile: String = String::new(), WORD, "SLIPRING_PROFILE";
         /// The number of Redis databases that a new cluster reserves, up to 128. At its first use, each gets a bucket like
@@ -290,7 +290,7 @@ settings! {
         background_share: u32 = 1, number::<u32>(), "SLIPRING_BACKGROUND_SHARE";
     }
     "Clients" {
-        /// The system whose replies /kv, /cache and /health give: slipring, peer-ring, dnd or disperse. A setting of the cluster.
+        /// The system whose replies the older HTTP routes give: slipring, peer-ring, dnd, disperse or replicator. A setting of the cluster.
         dialect: String = "slipring".to_owned(), WORD, "SLIPRING_DIALECT";
         /// The time limit of a request in milliseconds. After it, the outcome is unknown. 50 to 60,000.
         request_timeout_ms: u64 = 2_000, MILLISECONDS, "SLIPRING_REQUEST_TIMEOUT_MS";

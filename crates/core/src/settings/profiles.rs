@@ -57,6 +57,16 @@ const PROFILES: &[(&str, &[(&str, &str)])] = &[
             DATA_OF_PORT,
         ],
     ),
+    (
+        "replicator",
+        &[
+            ("dialect", "replicator"),
+            ("http_port", "8000"),
+            ("peer_port", "7946"),
+            ANY_REDIS_PORT,
+            DATA_OF_PORT,
+        ],
+    ),
 ];
 
 fn chosen<'l>(flags: &'l Layer, file: &'l Layer) -> Option<&'l str> {

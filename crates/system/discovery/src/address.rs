@@ -21,8 +21,25 @@ pub(crate) fn is_address(text: &str) -> bool {
     is_plain && address::parse(text).is_ok_and(|address| address.port.is_some())
 }
 
-/// An operator's address, with the default port for peers if it has none. An invalid one stays as it is.
+/// A multiaddress of libp2p as `host:port`. The id of its peer is dropped, because tokens authenticate nodes.
+fn of_multiaddress(text: &str) -> Option<String> {
+    let parts: Vec<&str> = text.split('/').collect();
+    let (["", kind, host, "tcp", port] | ["", kind, host, "tcp", port, "p2p", _]) = parts.as_slice() else {
+        return None;
+    };
+    let address = match *kind {
+        "ip4" | "dns" | "dns4" | "dns6" => format!("{host}:{port}"),
+        "ip6" => format!("[{host}]:{port}"),
+        _ => return None,
+    };
+    is_address(&address).then_some(address)
+}
+
+/// An operator's address as `host:port`, with the default port for peers if it has none. An invalid one stays as it is.
 pub(crate) fn completed(text: &str) -> String {
+    if let Some(address) = of_multiaddress(text) {
+        return address;
+    }
     address::parse(text).map_or_else(|_| text.to_owned(), |address| address.with_port(address::PEER_PORT))
 }
 
@@ -57,6 +74,18 @@ mod tests {
 
     fn many(count: usize) -> Vec<String> {
         (1..=count).map(|port| format!("10.0.0.1:{port}")).collect()
+    }
+
+    #[test]
+    fn multiaddress_is_a_host_and_a_port() {
+        assert_eq!(completed("/ip4/10.0.0.1/tcp/7/p2p/QmPeer"), "10.0.0.1:7");
+        assert_eq!(completed("/ip6/::1/tcp/7"), "[::1]:7");
+        assert_eq!(completed("/dns4/a.example/tcp/7"), "a.example:7");
+        for invalid in
+            ["/ip4/10.0.0.1/udp/7", "/ip4/10.0.0.1/tcp/0", "/ip4/10.0.0.1", "/ip4//tcp/7", "/x/a/tcp/7"]
+        {
+            assert!(completed(invalid) == invalid && !is_address(invalid), "{invalid}");
+        }
     }
 
     #[test]

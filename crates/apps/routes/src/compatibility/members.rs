@@ -1,6 +1,7 @@
 //! `/peers`, `/clusters` and `/cache/members`: the nodes of the cluster, and those of its federation.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use axum::extract::State;
 use axum::response::Json;
@@ -20,7 +21,7 @@ pub(super) struct Query {
 #[derive(Serialize)]
 pub(super) struct Peer {
     addresses: [String; 1],
-    cluster_id: ClusterId,
+    cluster_id: String,
     http: String,
     id: NodeId,
     is_connected: bool,
@@ -50,6 +51,7 @@ pub(super) struct CacheMember {
 /// - 200: A list of id, cluster_id, addresses, peers, http and is_connected.
 pub(super) async fn peers(State(node): State<Node>) -> Result<Json<Vec<Peer>>, Failure> {
     let (others, layout) = (other_clusters(&node)?, node.layout());
+    let names = ClusterNames::new(&node, &others);
     let own = layout.nodes().iter().map(|(id, entry)| {
         (*id, layout.cluster(), &entry.addresses.peer, &entry.addresses.http, node.is_connected(*id))
     });
@@ -59,8 +61,8 @@ pub(super) async fn peers(State(node): State<Node>) -> Result<Json<Vec<Peer>>, F
     let all: Vec<_> = own.chain(remote).collect();
     let ids: Vec<NodeId> = all.iter().map(|(id, ..)| *id).collect();
     let described = all.into_iter().map(|(id, cluster, peer, http, is_connected)| Peer {
-        addresses: [peer.clone()],
-        cluster_id: cluster,
+        addresses: [if is_replicator(&node) { multiaddress(peer) } else { peer.clone() }],
+        cluster_id: names.of(cluster),
         http: http.clone(),
         id,
         is_connected,
@@ -80,16 +82,53 @@ pub(super) async fn clusters(
     State(node): State<Node>,
     Parameters(query): Parameters<Query>,
 ) -> Result<Json<Clusters>, Failure> {
+    let others = other_clusters(&node)?;
+    let names = ClusterNames::new(&node, &others);
     if query.details {
         let all =
-            federation_of(&node)?.clusters()?.into_iter().map(|cluster| (cluster.id.to_string(), cluster));
+            federation_of(&node)?.clusters()?.into_iter().map(|cluster| (names.of(cluster.id), cluster));
         return Ok(Json(Clusters::Details(all.collect())));
     }
     let ids =
-        |cluster: ClusterStatus| (cluster.id.to_string(), cluster.nodes.iter().map(|one| one.id).collect());
-    let mut all: BTreeMap<String, Vec<NodeId>> = other_clusters(&node)?.into_iter().map(ids).collect();
-    all.insert(node.cluster().to_string(), node.layout().nodes().keys().copied().collect());
+        |cluster: ClusterStatus| (names.of(cluster.id), cluster.nodes.iter().map(|one| one.id).collect());
+    let mut all: BTreeMap<String, Vec<NodeId>> = others.into_iter().map(ids).collect();
+    all.insert(names.of(node.cluster()), node.layout().nodes().keys().copied().collect());
     Ok(Json(Clusters::NodeIds(all)))
+}
+
+fn is_replicator(node: &Node) -> bool {
+    node.cluster_settings().dialect == Dialect::Replicator
+}
+
+/// The regions that stand for the ids of their clusters.
+struct ClusterNames(BTreeMap<ClusterId, String>);
+
+impl ClusterNames {
+    fn new(node: &Node, others: &[ClusterStatus]) -> Self {
+        let mut regions = BTreeMap::new();
+        if is_replicator(node) {
+            regions.insert(node.cluster(), node.cluster_settings().region.clone());
+            regions.extend(others.iter().map(|cluster| (cluster.id, cluster.region.clone())));
+        }
+        Self(regions)
+    }
+
+    /// Only a region with a single cluster can stand for it.
+    fn of(&self, cluster: ClusterId) -> String {
+        let is_unique = |region: &&String| self.0.values().filter(|other| other == region).count() == 1;
+        let region = self.0.get(&cluster).filter(|region| !region.is_empty()).filter(is_unique);
+        region.cloned().unwrap_or_else(|| cluster.to_string())
+    }
+}
+
+/// `host:port` in the notation of libp2p.
+fn multiaddress(address: &str) -> String {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    match address.parse() {
+        Ok(SocketAddr::V4(address)) => format!("/ip4/{}/tcp/{port}", address.ip()),
+        Ok(SocketAddr::V6(address)) => format!("/ip6/{}/tcp/{port}", address.ip()),
+        Err(_) => format!("/dns/{host}/tcp/{port}"),
+    }
 }
 
 fn other_clusters(node: &Node) -> Result<Vec<ClusterStatus>, Failure> {

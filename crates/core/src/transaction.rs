@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
+use slipring_node::Call;
 use slipring_service::Service;
 
 /// Requests that will run together, from [`Bucket::transaction`](crate::Bucket::transaction).
@@ -12,14 +13,8 @@ use slipring_service::Service;
 #[must_use = "a transaction does nothing before it is run"]
 pub struct Transaction {
     requests: slipring_node::Transaction,
-    first: Arc<OnceLock<FirstStep>>,
-}
-
-/// The first of two steps decides the outcome. So a response that fails early never belongs to a transaction that runs later.
-#[derive(PartialEq, Eq)]
-enum FirstStep {
-    Ran,
-    Awaited,
+    /// Whether it has run, or the reason why it never will. So a response that fails early never belongs to a transaction that runs.
+    start: Arc<OnceLock<Result<(), Error>>>,
 }
 
 fn not_run() -> Error {
@@ -30,7 +25,7 @@ fn not_run() -> Error {
 
 impl Transaction {
     pub(crate) fn new(requests: slipring_node::Transaction) -> Self {
-        Self { requests, first: Arc::default() }
+        Self { requests, start: Arc::default() }
     }
 
     /// Adds a request, which sees the changes of the requests before it. The future returns its response after [`run`](Self::run).
@@ -43,19 +38,21 @@ impl Transaction {
         key: Bytes,
         request: S::Request,
     ) -> impl Future<Output = Result<S::Response, Error>> + Send + use<S> {
-        let response = self.requests.add(service, key, request).into_future();
-        let first = Arc::clone(&self.first);
+        let call = self.requests.add(service, key, request);
+        // A quorum bucket would run the other requests, as Redis clients expect.
+        if let Call::Ready(Err(rejection)) = &call {
+            self.start.get_or_init(|| Err(rejection.clone()));
+        }
+        let start = Arc::clone(&self.start);
         async move {
-            match first.get_or_init(|| FirstStep::Awaited) {
-                FirstStep::Ran => response.await,
-                FirstStep::Awaited => Err(not_run()),
-            }
+            start.get_or_init(|| Err(not_run())).clone()?;
+            call.await
         }
     }
 
     /// Runs all requests. If the transaction fails, all of them get the same error.
     pub fn run(self) {
-        if *self.first.get_or_init(|| FirstStep::Ran) == FirstStep::Ran {
+        if self.start.get_or_init(|| Ok(())).is_ok() {
             self.requests.run();
         }
     }

@@ -86,10 +86,10 @@ async fn mistake_of_a_service_fails_only_its_request() -> Result<(), Error> {
         ] {
             let alone = carts.call(&CART, "{ada}", request).await;
             let mut transaction = carts.transaction();
-            let _fill = transaction.add(&CART, "{ada}".into(), Request::Fill);
+            let fill = transaction.add(&CART, "{ada}".into(), Request::Fill);
             let together = transaction.add(&CART, "{ada}".into(), request);
             transaction.run();
-            for result in [alone, together.await] {
+            for result in [alone, fill.await, together.await] {
                 let error = result.expect_err(advice).to_string();
                 assert!(error.contains(advice) && error.contains("\"cart\""), "{name}, {request:?}: {error}");
             }

@@ -147,7 +147,7 @@ impl Client {
     async fn act(&mut self) {
         if self.all.shards == Shards::Auto {
             self.provoke_split().await;
-            if self.all.seed % 6 == 0 {
+            if self.all.seed.is_multiple_of(6) {
                 self.count_and_watch().await;
             }
         }

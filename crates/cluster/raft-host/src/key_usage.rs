@@ -32,12 +32,12 @@ pub(crate) struct UsageHistory {
     began: Option<Moment>,
     /// The time to which the weights have decayed.
     weighed_at: Moment,
-    usage: KeyUsage,
+    usage: SampledUsage,
 }
 
 /// The samples of some shards and nodes.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct KeyUsage {
+pub(crate) struct SampledUsage {
     samples: u64,
     observed: Duration,
     /// The weights of all sampled commands, and of those that straddle.
@@ -73,9 +73,9 @@ impl UsageHistory {
         }
     }
 
-    pub(crate) fn at(&mut self, now: Moment) -> KeyUsage {
+    pub(crate) fn at(&mut self, now: Moment) -> SampledUsage {
         self.decay(now);
-        KeyUsage {
+        SampledUsage {
             observed: self.began.map_or(Duration::ZERO, |began| now.since(began)),
             ..self.usage.clone()
         }
@@ -89,7 +89,7 @@ impl UsageHistory {
     }
 }
 
-impl KeyUsage {
+impl SampledUsage {
     pub(crate) fn add(&mut self, other: Self) {
         self.samples += other.samples;
         self.observed = self.observed.max(other.observed);
@@ -167,7 +167,7 @@ mod tests {
 
     const START: Moment = Moment(0);
 
-    fn usage_of(jobs: &[&str]) -> KeyUsage {
+    fn usage_of(jobs: &[&str]) -> SampledUsage {
         let mut history = UsageHistory::default();
         for job in jobs {
             let names = job.split(' ').map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use slipring_model::{Moment, Position};
 use slipring_wire::ShardLoad;
 
-use crate::key_usage::{KeyUsage, UsageHistory};
+use crate::key_usage::{SampledUsage, UsageHistory};
 use crate::message::ShardId;
 
 /// The rates cover so many samples, of which the timer takes one in each second.
@@ -116,7 +116,7 @@ impl Load {
     }
 
     /// The sampled use of the keys since this node has known the shard.
-    pub(crate) fn usage(&self, now: Moment) -> KeyUsage {
+    pub(crate) fn usage(&self, now: Moment) -> SampledUsage {
         self.usage.lock().at(now)
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{NodeId, Space, Together};
 use slipring_ring::GROWTH_LEVEL;
 
-use crate::key_usage::KeyUsage;
+use crate::key_usage::SampledUsage;
 use crate::message::Body;
 use crate::shard::Shard;
 
@@ -21,7 +21,7 @@ const FREE_SPACE_FACTOR: u64 = 16;
 /// What one node, or all holders of a bucket, know about the cost and the need of a split.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct SplitCost {
-    usage: KeyUsage,
+    usage: SampledUsage,
     needs_room: bool,
 }
 

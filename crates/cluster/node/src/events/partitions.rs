@@ -173,12 +173,15 @@ mod tests {
             let key: Vec<u8> = (0..random.usize(1..6)).map(|_| b"{}ab\0\xff"[random.usize(..6)]).collect();
             let position = Position::of(&record_name::of_key(&key));
             for bits in 1..=14 {
-                let partition = Partition::of(&key, 1 << bits);
+                let partition = Partition::of(Slot::of(&key), 1 << bits);
                 assert_eq!(partition.index, position.partition(bits).0);
                 assert!(partition.contains(&key) && partition.slots().contains(&position.slot().0));
             }
             for shards in [1, 4, 64] {
-                assert_eq!(Partition::of(&key, shards.into()).index, u16::from(position.shard(shards)));
+                assert_eq!(
+                    Partition::of(Slot::of(&key), shards.into()).index,
+                    u16::from(position.shard(shards))
+                );
             }
         }
     }

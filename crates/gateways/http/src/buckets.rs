@@ -11,9 +11,9 @@ use slipring_node::{BucketLabels, Force, Internals, Node};
 use slipring_ring::{BucketEntry, Changes, Command, Layout, Spread};
 
 use super::failure::Failure;
+use super::findings::note_bucket;
 use super::json::JsonBody;
 use super::layout::{Progress, progress};
-use super::measured::note_bucket;
 use super::policy::{self, Splitting};
 use super::write_scope;
 

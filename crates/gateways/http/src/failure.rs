@@ -56,7 +56,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        crate::measured::note_error(&error);
+        crate::findings::note_error(&error);
         let (status, kind) = match error.kind {
             ErrorKind::Invalid => (StatusCode::BAD_REQUEST, "invalid"),
             ErrorKind::Conflict => (StatusCode::CONFLICT, "conflict"),

@@ -176,7 +176,7 @@ fn path<S: NamedService>(_service: &S) -> String {
 pub fn bucket_of(node: &Node, name: &str) -> Result<BucketId, Status> {
     let name = if name.is_empty() { "default" } else { name };
     let bucket = node.bucket_named(name).ok_or_else(|| no_such_bucket(name))?;
-    crate::measured::note_bucket(bucket);
+    crate::findings::note_bucket(bucket);
     if write_scope::excludes(node, bucket) { Err(invalid(write_scope::REFUSAL)) } else { Ok(bucket) }
 }
 

@@ -1,17 +1,14 @@
 //! Measures requests for the histograms of the node, and begins their traces. Reviews writes that have waited through a pause.
 
-use std::cell::Cell;
-
 use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use slipring_model::{BucketId, Error};
-use slipring_node::{ErrorClass, Gateway, Internals, Node, RequestGroup};
+use slipring_node::{Gateway, Internals, Node, RequestGroup};
 use tokio::time::Instant;
 use tonic::Code;
 
 use crate::failure::Failure;
-use crate::{grpc, pauses};
+use crate::{findings, grpc, pauses};
 
 /// The beginnings of paths that concern no stored data, or take as long as their size needs.
 const OTHER_PATHS: [&str; 8] = [
@@ -33,29 +30,6 @@ const READING_METHODS: [&str; 4] = ["Get", "List", "Scan", "Watch"];
 /// The duration of such a request says nothing about the node, so it counts neither as a read nor as a write.
 #[derive(Clone, Copy, Debug)]
 pub struct MayWait(pub bool);
-
-/// What the handler of a request has found, for the figures of its bucket.
-#[derive(Clone, Copy, Default)]
-struct Findings {
-    bucket: Option<BucketId>,
-    error: Option<ErrorClass>,
-}
-
-tokio::task_local! {
-    static FINDINGS: Cell<Findings>;
-}
-
-/// Notes the bucket in whose figures the current request counts.
-pub fn note_bucket(bucket: BucketId) {
-    // The body of a stream runs after the measurement.
-    let _ = FINDINGS.try_with(|found| found.set(Findings { bucket: Some(bucket), ..found.get() }));
-}
-
-/// Notes the error that the client of the current request receives.
-pub(crate) fn note_error(error: &Error) {
-    let _ =
-        FINDINGS.try_with(|found| found.set(Findings { error: Some(ErrorClass::of(error)), ..found.get() }));
-}
 
 /// Measures a request to an HTTP route.
 pub(super) async fn measure_http<F: Future<Output = Response>>(
@@ -109,7 +83,7 @@ async fn measure<F: Future<Output = Response>>(
     let caller = request.headers().get("traceparent").and_then(|header| header.to_str().ok());
     let span = Internals::of(node).traces().begin_request(caller, || name(of.0, &request));
     let handle = async {
-        let response = match span {
+        match span {
             None => next(request).await,
             Some(mut span) => {
                 let response = span.within(next(request)).await;
@@ -118,10 +92,9 @@ async fn measure<F: Future<Output = Response>>(
                 }
                 response
             }
-        };
-        (response, FINDINGS.with(Cell::get))
+        }
     };
-    let (response, findings) = FINDINGS.scope(Cell::default(), handle).await;
+    let (response, findings) = findings::collect(handle).await;
     let group =
         if matches!(response.extensions().get(), Some(MayWait(true))) { RequestGroup::Other } else { of.1 };
     let took = began.elapsed();

@@ -20,7 +20,7 @@ pub(super) const UNKNOWN: &str = "unknown";
 /// The status for an error of the platform.
 #[must_use]
 pub fn failed(error: Error) -> Status {
-    crate::measured::note_error(&error);
+    crate::findings::note_error(&error);
     let (code, kind, outcome) = match error.kind {
         ErrorKind::Invalid => (Code::InvalidArgument, "invalid", UNCHANGED),
         ErrorKind::Conflict => (Code::Aborted, "conflict", UNCHANGED),

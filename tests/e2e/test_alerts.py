@@ -451,5 +451,6 @@ def test_name_with_two_owners_fires_its_alert_and_is_repaired():
 
 def test_every_alert_has_a_case():
     alerts = set(re.findall(r"alert: Slipring(\w+)", RULES.read_text()))
-    checks = " ".join(re.findall(r"history\.check\((.*)\)", Path(__file__).read_text()))
+    sources = "".join(file.read_text() for file in Path(__file__).parent.glob("test_*.py"))
+    checks = " ".join(re.findall(r"history\.check\((.*)\)", sources))
     assert alerts <= set(re.findall(r'"(\w+)"', checks))

@@ -3,6 +3,7 @@
 import itertools
 import random
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -107,11 +108,26 @@ def test_watch_of_all_shards_has_no_gap_over_splits(cluster):
         assert wire.ask("MSET", *pairs(KEYS, next(rounds))) == OK
         time.sleep(0.01)
 
-    with events(node, "watched/key?prefix=true&cursor=now") as stream:
-        with repeating(write):
-            strong.split(cluster, "watched", 4)
-        written = [str(number) for number in range(1, next(rounds))]
-        seen = changes(stream, len(written) * len(KEYS))
+    def read(stream):
+        seen, unfinished = [], set(KEYS)
+        while unfinished:
+            (change,) = changes(stream, 1)
+            assert change["type"] == "put", change
+            seen.append(change)
+            if change["value"] == "end":
+                unfinished.remove(change["key"])
+        return seen
+
+    # The log of a parent stays only for a watch that reads.
+    with ThreadPoolExecutor() as pool, events(node, "watched/key?prefix=true&cursor=now") as stream:
+        reading = pool.submit(read, stream)
+        try:
+            with repeating(write):
+                strong.split(cluster, "watched", 4)
+        finally:
+            assert wire.ask("MSET", *pairs(KEYS, "end")) == OK
+        seen = reading.result()
+    written = [*map(str, range(1, next(rounds))), "end"]
     assert {key: [one["value"] for one in seen if one["key"] == key] for key in KEYS} == dict.fromkeys(KEYS, written)
     assert [len(change["cursor"].split(".")) for change in (seen[0], seen[-1])] == [1, 4]
     assert wire.ask("SET", HIGH, "last") == OK

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "blobs")]
 use slipring_apps::blobs::{BlobBucket, Blobs};
 #[cfg(feature = "federation")]
 use slipring_apps::federation::{Federation, federation_of};
@@ -13,7 +14,6 @@ use slipring_apps::logs::{Log, Logs};
 use slipring_apps::names::Names;
 use slipring_apps::queue::{Queue, Queues, queue_at};
 use slipring_model::Error;
-#[cfg(feature = "blobs")]
 use slipring_service::IntoBytes;
 
 use crate::{Bucket, Node};

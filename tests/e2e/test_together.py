@@ -123,6 +123,12 @@ def test_bad_rules_are_rejected_with_the_next_step(cluster):
         assert done.returncode == 1 and advice in done.stderr, done.stderr
 
 
+@pytest.mark.parametrize("pattern", ["123", "1e3", "null"])
+def test_pattern_that_looks_like_json_stays_text(cluster, pattern):
+    strong.create(cluster, f"like-{pattern}", f"together={pattern}")
+    assert strong.bucket(cluster.nodes[0], f"like-{pattern}")["policy"]["together"] == pattern
+
+
 def test_split_waits_for_a_job_queue_until_its_keys_are_together():
     with running(4) as cluster:
         node = cluster.nodes[0]

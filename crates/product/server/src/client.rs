@@ -330,10 +330,10 @@ fn fields(policy: &[String]) -> anyhow::Result<serde_json::Map<String, Value>> {
     let field = |setting: &String| {
         let (field, value) =
             setting.split_once('=').with_context(|| format!("--set {setting} must be FIELD=VALUE"))?;
-        Ok((
-            field.trim().to_owned(),
-            serde_json::from_str(value).unwrap_or_else(|_| Value::from(value.trim())),
-        ))
+        // These are text even if they look like a number or null.
+        let is_text = matches!(field.trim(), "service" | "together");
+        let json = serde_json::from_str(value).ok().filter(|_| !is_text);
+        Ok((field.trim().to_owned(), json.unwrap_or_else(|| Value::from(value.trim()))))
     };
     policy.iter().map(field).collect()
 }

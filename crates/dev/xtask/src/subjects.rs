@@ -40,7 +40,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "strong",
-        "across_shards shard_splits serializable backlogs conditional_transactions failover splices long_strings strong leader_leases strong_eviction strong_operation watch watched_keys",
+        "across_shards feed shard_splits together serializable backlogs conditional_transactions failover splices long_strings strong leader_leases strong_eviction strong_operation watch watched_keys",
     ),
     ("degraded", "strong_degraded strong_disks"),
     ("replay", "strong_replay"),
@@ -64,7 +64,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "monitoring",
-        "alerts dashboard dashboard_data explorer incidents inspect key_usage monitoring openapi otlp traces",
+        "alerts dashboard dashboard_data explorer incidents inspect key_usage monitoring on_call openapi otlp traces",
     ),
     ("packaging", "chart_recipes chart_settings containers first_day kubernetes packaging workflows"),
 ];

@@ -15,7 +15,7 @@ from conftest import http, slipring, wait_until
 from purging import client
 from test_across_shards import KEYS, pairs, repeating
 from test_backup_moments import wait_until_covered
-from test_watch import Command, changes, events
+from test_watch import Command, changes, events, followed
 from wire import OK
 
 pytestmark = pytest.mark.feature_67
@@ -59,10 +59,10 @@ def check_feeds(tmp_path, shards, moments):
         backup("schedule", target, "--every", "1h", node=node)
         wait_until("a backup ends", lambda: backup("status", node=node)["last"])
         first_backup = backup("list", target)["backups"][0]["id"]
-        with events(node, "fed/key?prefix=true") as stream:
+        with followed(node, "fed/key?prefix=true") as take:
             with repeating(rounds.write):
                 strong.split(cluster, "fed", shards)
-            seen = changes(stream, len(rounds.times) * len(KEYS))
+            seen = take(len(rounds.times) * len(KEYS))
         assert values_by_key(seen) == rounds.by_key()
         assert "cursor" not in seen[0] and len(seen[-1]["cursor"].split(".")) == shards
 

@@ -3,7 +3,6 @@
 import itertools
 import random
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -15,7 +14,7 @@ from strong_clients import put, txn
 from test_across_shards import KEYS, TRANSFER, multi, pairs, pipelined, repeating, total
 from test_backup_moments import wait_until_covered
 from test_queues import Queue
-from test_watch import changes, events
+from test_watch import changes, events, followed
 from wire import NO_ARRAY, OK, Wire
 
 pytestmark = pytest.mark.feature_67
@@ -108,26 +107,11 @@ def test_watch_of_all_shards_has_no_gap_over_splits(cluster):
         assert wire.ask("MSET", *pairs(KEYS, next(rounds))) == OK
         time.sleep(0.01)
 
-    def read(stream):
-        seen, unfinished = [], set(KEYS)
-        while unfinished:
-            (change,) = changes(stream, 1)
-            assert change["type"] == "put", change
-            seen.append(change)
-            if change["value"] == "end":
-                unfinished.remove(change["key"])
-        return seen
-
-    # The log of a parent stays only for a watch that reads.
-    with ThreadPoolExecutor() as pool, events(node, "watched/key?prefix=true&cursor=now") as stream:
-        reading = pool.submit(read, stream)
-        try:
-            with repeating(write):
-                strong.split(cluster, "watched", 4)
-        finally:
-            assert wire.ask("MSET", *pairs(KEYS, "end")) == OK
-        seen = reading.result()
-    written = [*map(str, range(1, next(rounds))), "end"]
+    with followed(node, "watched/key?prefix=true&cursor=now") as take:
+        with repeating(write):
+            strong.split(cluster, "watched", 4)
+        written = [str(number) for number in range(1, next(rounds))]
+        seen = take(len(written) * len(KEYS))
     assert {key: [one["value"] for one in seen if one["key"] == key] for key in KEYS} == dict.fromkeys(KEYS, written)
     assert [len(change["cursor"].split(".")) for change in (seen[0], seen[-1])] == [1, 4]
     assert wire.ask("SET", HIGH, "last") == OK

@@ -4,7 +4,10 @@ import contextlib
 import http.client as http_client
 import itertools
 import json
+import queue
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
@@ -53,6 +56,30 @@ def events(node, path, headers=None):
 
 def changes(stream, count):
     return list(itertools.islice((event for event in stream if event["type"] != "progress"), count))
+
+
+@contextlib.contextmanager
+def followed(node, path):
+    """Reads a watch in the background, as a split waits only for a client that reads. Yields a function like `changes`."""
+    found, is_done = queue.SimpleQueue(), threading.Event()
+
+    def read(stream):
+        for event in itertools.takewhile(lambda _: not is_done.is_set(), stream):
+            found.put(event)
+
+    def take(count):
+        seen = changes(iter(lambda: found.get(timeout=PATIENCE), None), count)
+        assert seen[-1]["type"] != "error", seen[-1]
+        return seen
+
+    with events(node, path) as stream, ThreadPoolExecutor() as pool:
+        reading = pool.submit(read, stream)
+        reading.add_done_callback(lambda _: found.put(None))
+        try:
+            yield take
+        finally:
+            is_done.set()
+        reading.result()
 
 
 class Command:

@@ -14,7 +14,6 @@ from backups import backup, running
 from conftest import http, slipring, wait_until
 from purging import client
 from test_across_shards import KEYS, pairs, repeating
-from test_backup_moments import wait_until_covered
 from test_watch import Command, changes, events, followed
 from wire import OK
 
@@ -50,6 +49,12 @@ def values_by_key(seen):
     return {key: [one["value"] for one in seen if one.get("key") == key] for key in KEYS}
 
 
+def covered_until(target, backup_id):
+    """The last moment of the bucket `fed` that a backup leads to. Other buckets and later backups may be ahead."""
+    (taken,) = [one for one in backup("list", target)["backups"] if one["id"] == backup_id]
+    return max((cover["until_ms"] for cover in taken["covers"] or [] if cover["bucket"] == "fed"), default=0)
+
+
 def check_feeds(tmp_path, shards, moments):
     target = tmp_path / "backups"
     target.mkdir()
@@ -76,7 +81,7 @@ def check_feeds(tmp_path, shards, moments):
         assert values_by_key(list(map(json.loads, history)))[KEYS[-1]] == rounds.by_key()[KEYS[-1]]
 
         began, ended = rounds.times[1][1] + 100, rounds.times[-1][1]
-        wait_until_covered(ended, target)
+        wait_until("the logs after the first backup have it", lambda: covered_until(target, first_backup) >= ended)
         backup("verify", target)
         just_after_splits = [one["at_ms"] for one in logged if one["type"] == "split"]
         at_random = random.Random(shards).sample(range(began, ended), moments)

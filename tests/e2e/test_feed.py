@@ -126,3 +126,20 @@ def test_watch_continues_from_before_a_split(cluster, tmp_path):
         assert changes(stream, 1)[0]["value"] == "last"
     status, body, _ = http(node, "GET", f"/v1/watch/resumed/key?prefix=true&after={before + 10_000}")
     assert status == 409 and "cursor" in json.loads(body)["error"]["message"]
+    status, body, _ = http(node, "GET", "/v1/watch/resumed/key?prefix=true&shard=0", "--max-time", "10")
+    assert status == 400 and "leave the shard out" in json.loads(body)["error"]["message"]
+
+    # A client that has stalled until the parent's log is gone must hear of its gap.
+    wait_until("the split has ended", lambda: not strong.bucket(node, "resumed")["is_splitting"])
+    expected[KEYS[0]].append("last")
+
+    def error_of_late_watch():
+        with events(node, f"resumed/key?prefix=true&cursor={before}") as stream:
+            seen = changes(stream, 5)
+        for key, values in expected.items():
+            got = values_by_key(seen)[key]
+            assert got == values[: len(got)], "a change is missing"
+        return seen[-1].get("error")
+
+    error = wait_until("the parent's log is gone", error_of_late_watch)
+    assert error["kind"] == "conflict" and "read the keys again" in error["message"]

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Error, Position, record_name};
-use slipring_service::keyspace::{Header, KeyCopy, Keyspace, Member, Source, Subkey, damaged, page_name};
-use slipring_service::{Context, Kind, SavedRecord};
+use slipring_model::{Error, record_name};
+use slipring_service::keyspace::{Header, KeyCopy, Keyspace, Member, Subkey, damaged, page_name};
+use slipring_service::{Kind, SavedRecord};
 
-use crate::hash::{Hash, set_expiry};
+use crate::hash::set_expiry;
 use crate::indexing::{change, each_member, failure};
 use crate::members::cell;
+use crate::saved::SavedKey;
 
 /// Writes a part of a collection into its pages. Returns `false` if it continues a key that is gone.
 ///
@@ -40,10 +41,9 @@ pub fn write_members(keys: &Keyspace<'_>, copy: &KeyCopy) -> Result<bool, Error>
 /// # Errors
 /// A page is missing or malformed.
 pub fn without_pages(header: &SavedRecord, pages: &BTreeMap<Bytes, Bytes>) -> Result<KeyCopy, Error> {
-    let source = SavedKey { header, pages };
-    // Nothing has expired at time 0, so reading changes nothing.
-    let context = Context { now_ms: 0, random: 0, default_ttl_ms: None, keeps_siblings: false };
-    let keys = &Keyspace::new(&source, context, false);
+    let page = |_: &[u8], number| Ok(pages.get(&page_name(&header.name, number)).cloned());
+    let saved = SavedKey { header, page: &page };
+    let keys = &saved.keyspace();
     let key = &Bytes::new();
     let name = header.name.clone();
     let kind = header.kind();
@@ -59,45 +59,6 @@ pub fn without_pages(header: &SavedRecord, pages: &BTreeMap<Bytes, Bytes>) -> Re
         Ok(())
     };
     each_member(keys, key, kind, &mut add).map_err(failure)?;
-    // The header of a hash may expire with its last field, while the key itself has no TTL.
-    let expires_at = if kind == Kind::Hash {
-        Hash::open(keys, key).map_err(failure)?.expires_at
-    } else {
-        header.expires_at()
-    };
+    let expires_at = saved.expires_at();
     Ok(KeyCopy::part(SavedRecord::single(name, Bytes::new(), expires_at, kind), members, false, true))
-}
-
-/// A keyspace in which every name is that of one key.
-struct SavedKey<'k> {
-    header: &'k SavedRecord,
-    pages: &'k BTreeMap<Bytes, Bytes>,
-}
-
-impl Source for SavedKey<'_> {
-    fn read(&self, _: &Bytes) -> Result<Option<Bytes>, Error> {
-        Err(damaged())
-    }
-
-    fn header(&self, _: &Bytes, _: u64) -> Result<Option<Header>, Error> {
-        let saved = self.header;
-        Ok(Some(Header {
-            kind: saved.kind(),
-            value: saved.value(),
-            expires_at: saved.expires_at(),
-            written_at_ms: 0,
-        }))
-    }
-
-    fn page(&self, _: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        Ok(self.pages.get(&page_name(&self.header.name, number)).cloned())
-    }
-
-    fn keys(&self, _: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
-        Err(damaged())
-    }
-
-    fn check_time(&self) -> Result<(), Error> {
-        Ok(())
-    }
 }

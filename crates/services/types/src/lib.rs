@@ -22,6 +22,7 @@ mod pages;
 mod recount;
 mod reply;
 mod rewrites;
+mod saved;
 mod set;
 mod sorted_set;
 mod stream;
@@ -41,6 +42,7 @@ pub use members::{is_long_member, needs_order, shown_member};
 pub use ordered_map::OrderedMap;
 pub use recount::{Recount, recount};
 pub use rewrites::{is_unmodified, may_be_unmodified};
+pub use saved::{PIECE_ELEMENTS, SavedKey, SavedPages, value_of_members};
 pub use walk::{child_pages, has_all_pages};
 
 /// The protocol version from which a cluster may store [packed collections](slipring_service::keyspace::Source::packs_collections).

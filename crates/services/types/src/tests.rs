@@ -6,6 +6,7 @@ mod locators;
 mod memory;
 mod models;
 mod nodes;
+mod saved;
 mod shard;
 mod sizes;
 mod trees;

@@ -153,7 +153,8 @@ impl<'h> PagedString<'h> {
     }
 
     /// The number of the page that contains a byte.
-    pub(super) fn page_at(&self, offset: usize) -> u64 {
+    #[must_use]
+    pub fn page_at(&self, offset: usize) -> u64 {
         STRING_PAGE | self.generation << INDEX_BITS | (offset / PAGE_BYTES) as u64
     }
 

@@ -11,6 +11,7 @@ use crate::call::{COLLECTED_BYTES_MAX, Call};
 use crate::fault::Done;
 use crate::hash::{Hash, set_expiry};
 use crate::list::List;
+use crate::saved::without_entries;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::{Id, Stream};
@@ -74,40 +75,14 @@ fn value_of(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<Value> {
 }
 
 fn stream_of(call: &Call<'_>, stream: &Stream<'_>) -> Result<rdb::Stream, Error> {
-    let (pair, mut entries, mut groups) = (|Id(ms, sequence)| (ms, sequence), Vec::new(), Vec::new());
-    stream.each(0..stream.len(), false, |id, fields| {
+    let mut entries = Vec::new();
+    stream.each(0..stream.len(), false, |Id(ms, sequence), fields| {
         let mut words = Vec::new();
         fields.each_word(|word| call.collect(word).map(|word| words.push(word)))?;
-        entries.push((pair(id), words));
+        entries.push(((ms, sequence), words));
         Ok(())
     })?;
-    for group in stream.groups()? {
-        let mut consumers = Vec::new();
-        for consumer in stream.consumers(&group)? {
-            let pending = stream.all_pending(&group, Some(&consumer)).map(|pending| {
-                pending.map(|one| rdb::Pending {
-                    id: pair(one.id),
-                    delivered_ms: one.delivered_ms,
-                    deliveries: one.deliveries,
-                })
-            });
-            let pending = pending.collect::<Result<_, _>>()?;
-            consumers.push(rdb::Consumer {
-                name: consumer.name,
-                seen_ms: consumer.seen_ms,
-                active_ms: consumer.active_ms,
-                pending,
-            });
-        }
-        groups.push(rdb::Group {
-            last_id: pair(group.last_id),
-            entries_read: group.entries_read,
-            name: group.name,
-            consumers,
-        });
-    }
-    let (last_id, max_deleted_id) = (pair(stream.last_id), pair(stream.max_deleted_id));
-    Ok(rdb::Stream { entries, last_id, max_deleted_id, entries_added: stream.entries_added, groups })
+    Ok(rdb::Stream { entries, ..without_entries(stream)? })
 }
 
 /// Replaces a key by a decoded value.

@@ -27,7 +27,7 @@ const OWNED: u64 = 3;
 #[derive(Clone)]
 pub(crate) struct Group {
     pub(crate) name: Bytes,
-    number: u64,
+    pub(crate) number: u64,
     pub(crate) last_id: Id,
     pub(crate) entries_read: Option<u64>,
 }
@@ -48,6 +48,14 @@ pub(crate) struct Pending {
     pub(crate) consumer: Bytes,
     pub(crate) delivered_ms: u64,
     pub(crate) deliveries: u64,
+}
+
+/// An entry of the tree, for a reader that has not looked it up. Its `group` is the number of a group.
+pub(crate) enum GroupEntry {
+    Group(Group),
+    Consumer { group: u64, name: Bytes },
+    Pending { group: u64, pending: Pending },
+    Other,
 }
 
 impl Stream<'_> {
@@ -152,9 +160,7 @@ impl Stream<'_> {
     }
 
     pub(crate) fn pending(&self, group: &Group, id: Id) -> Result<Option<Pending>, Error> {
-        let Some(value) = self.lookup(&[PENDING, group.number], &id.key())? else { return Ok(None) };
-        let ([delivered_ms, deliveries], consumer) = fields(&value)?;
-        Ok(Some(Pending { id, consumer: value.slice_ref(consumer), delivered_ms, deliveries }))
+        self.lookup(&[PENDING, group.number], &id.key())?.map(|value| Pending::of(id, &value)).transpose()
     }
 
     /// The first pending entry of a group or of one consumer, from an id on.
@@ -269,6 +275,30 @@ impl Consumer {
     fn of(name: Bytes, value: &[u8]) -> Result<Self, Error> {
         let ([number, seen_ms, active], _) = fields(value)?;
         Ok(Self { name, number, seen_ms, active_ms: active.checked_sub(1) })
+    }
+}
+
+impl Pending {
+    fn of(id: Id, value: &Bytes) -> Result<Self, Error> {
+        let ([delivered_ms, deliveries], consumer) = fields(value)?;
+        Ok(Self { id, consumer: value.slice_ref(consumer), delivered_ms, deliveries })
+    }
+}
+
+impl GroupEntry {
+    pub(crate) fn of(key: &Bytes, value: &Bytes) -> Result<Self, Error> {
+        Ok(match fields(key)? {
+            ([GROUPS], name) => Self::Group(Group::of(key.slice_ref(name), value)?),
+            ([CONSUMERS], rest) => {
+                let ([group], name) = fields(rest)?;
+                Self::Consumer { group, name: key.slice_ref(name) }
+            }
+            ([PENDING], rest) => {
+                let ([group], id) = fields(rest)?;
+                Self::Pending { group, pending: Pending::of(Id::of_key(id), value)? }
+            }
+            _ => Self::Other,
+        })
     }
 }
 

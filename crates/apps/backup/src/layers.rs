@@ -7,10 +7,10 @@
 use serde::{Deserialize, Serialize};
 use slipring_model::{Position, record_name};
 use slipring_service::SavedRecord;
+use slipring_snapshot::splices::{self, is_splice};
 
 use crate::error::Error;
 use crate::files::{FileName, Files, Reader, Writer};
-use crate::splices::{self, is_splice};
 use crate::transfers::READ_AHEAD_BYTES;
 
 /// One layer. Each list is sorted by position, and then by name.

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use slipring_model::record_name;
 use slipring_node::backup::{LogMark, SavedEntry};
 use slipring_service::SavedRecord;
+use slipring_snapshot::splices::is_splice;
 
 use crate::error::Error;
 use crate::files::{Files, Writer};
 use crate::layers::{Layer, placed};
 use crate::manifest::Log;
-use crate::splices::is_splice;
 
 /// The memory for records that wait to be sorted, and that of a record besides its bytes.
 pub(crate) const SORTED_BYTES: usize = 32 * 1024 * 1024;

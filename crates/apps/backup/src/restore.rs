@@ -10,6 +10,7 @@ mod flushes;
 mod functions;
 mod kinds;
 mod numbers;
+mod open;
 mod relabel;
 mod setbacks;
 mod settings;
@@ -32,6 +33,7 @@ use crate::timeline::Timeline;
 use choose::{Chosen, choose};
 use cut::{Logs, Source};
 use fill::fill;
+pub use open::{Opened, OpenedBucket, open};
 
 /// The revisions that a restore skips if the clock is of no use: those of 12 days at a million changes a second.
 const REVISION_JUMP: u64 = 1 << 40;
@@ -196,15 +198,7 @@ pub fn restore(
 ) -> Result<Restored, Error> {
     let mut session = Session::new(cluster);
     let before = session.catalogue()?;
-    let timeline = Timeline::read(archive)?;
-    if let Some(refusal) = &timeline.refusal
-        && (selection.is_open() || matches!(selection.moment, Some(Moment::Latest)))
-    {
-        return Err(refusal.clone());
-    }
-    for problem in &timeline.problems {
-        progress.warn(problem);
-    }
+    let timeline = timeline_for(archive, selection, progress)?;
     let Chosen { manifest, moment, mut omissions } =
         choose(archive, &timeline, &before, selection, progress)?;
     let selection = &Selection { moment, ..selection.clone() };
@@ -300,6 +294,23 @@ pub fn restore(
         kept_users,
         omissions,
     })
+}
+
+fn timeline_for(
+    archive: &Archive,
+    selection: &Selection,
+    progress: &mut dyn Progress,
+) -> Result<Timeline, Error> {
+    let timeline = Timeline::read(archive)?;
+    if let Some(refusal) = &timeline.refusal
+        && (selection.is_open() || matches!(selection.moment, Some(Moment::Latest)))
+    {
+        return Err(refusal.clone());
+    }
+    for problem in &timeline.problems {
+        progress.warn(problem);
+    }
+    Ok(timeline)
 }
 
 /// Returns the number of keys that were sent.

@@ -46,6 +46,7 @@ async fn step(State(node): State<Node>, headers: HeaderMap, body: Bytes) -> Resu
             let page = Page { records: page.records, next: page.next, forbidden_keys, now_ms };
             Ok(postcard::to_vec(&page).expect("a page is plain data").into())
         }
+        NodeRequest::Snapshot(bucket, step) => Ok(Internals::of(&node).snapshot_step(bucket, step).await?),
         NodeRequest::Write(Native { key, content }) => {
             let target = Target::new(&node, bucket, key);
             match content {

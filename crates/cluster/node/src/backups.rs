@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::bucket::{ReadMode, SizeLimit};
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
-use slipring_raft_host::{LogHold, LogMark};
+use slipring_raft_host::LogHold;
 use slipring_requests::Region;
 use slipring_ring::{
     BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, ConversionOutcome, Databases,
@@ -21,7 +21,7 @@ use slipring_ring::{
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::reunite_objects;
 use slipring_tasks::{Boxed, run_for};
-use slipring_wire::{Retired, ToApplication};
+use slipring_wire::{LogMark, Retired, ToApplication};
 
 use crate::conversions::BucketConversions;
 use crate::history::Edit;
@@ -122,7 +122,7 @@ impl Setting {
 }
 
 /// All that a backup has besides the keys.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Catalogue {
     /// The id of the cluster.
     pub cluster: String,
@@ -398,6 +398,6 @@ pub(crate) fn check_administrator() -> Result<(), Error> {
     check(Right::Manage, None, &[], &[])
 }
 
-fn encode(answer: &impl Serialize) -> Bytes {
+pub(crate) fn encode(answer: &impl Serialize) -> Bytes {
     postcard::to_vec(answer).expect("answers are plain data").into()
 }

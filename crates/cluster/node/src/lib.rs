@@ -50,6 +50,7 @@ pub mod scans;
 mod service_table;
 mod settings;
 mod shard_status;
+mod snapshots;
 mod start;
 mod status;
 mod stops;
@@ -64,10 +65,8 @@ pub use application::Application;
 pub use applications::AuthoritySignature;
 /// The steps of backups and restores, and their answers.
 pub mod backup {
-    pub use slipring_wire::Retired;
-
-    pub use slipring_raft_host::{Backlog, LogHold, LogMark, LogReader, SavedEntry};
-    pub use slipring_wire::SavedPage;
+    pub use slipring_raft_host::{Backlog, LogHold, LogReader};
+    pub use slipring_wire::{LogMark, Retired, SavedEntry, SavedPage};
 
     pub use crate::backups::{Catalogue, Setting, Step};
     pub use crate::rewinds::{REWIND_SERVICE, RewindEffect, RewindPreview, RewindRequest, RewoundData};

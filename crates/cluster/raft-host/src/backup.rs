@@ -7,19 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, NodeId, Position};
 use slipring_raft::{Body as EntryBody, Entry};
 use slipring_replica::{Class, PIECE_RECORDS, ShardState, changes};
 use slipring_service::keyspace::{KeyCopy, splice};
 use slipring_service::{Cell, SavedRecord};
 use slipring_tasks::Boxed;
-use slipring_wire::SavedPage;
+use slipring_wire::{LogMark, SavedEntry, SavedPage};
 use tokio::time::Instant;
 
 use crate::admin;
 use crate::holds::LogHold;
-use crate::message::{AdminTask, Body, LogMark, Page, is_flushing};
+use crate::message::{AdminTask, Body, Page, is_flushing, mark_of};
 use crate::replica::Inheritance;
 use crate::shard::Shard;
 
@@ -32,15 +31,6 @@ const PIECE_BYTES: u64 = 256 * 1024;
 const LAG_MS_MAX: u64 = 20;
 /// The time that the leader has for one piece.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// An entry, as a backup has it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedEntry {
-    /// Its name.
-    pub mark: LogMark,
-    /// The records that it changes, in order. The value of a record may be a splice.
-    pub records: Vec<SavedRecord>,
-}
 
 /// One shard, for a backup or a restore.
 pub struct ShardBackup(pub(crate) Arc<Shard>);
@@ -109,7 +99,7 @@ impl ShardBackup {
                     }
                     records.push(record);
                 }
-                Ok(SavedEntry { mark: LogMark::of((entry.id, entry.totals)), records })
+                Ok(SavedEntry { mark: mark_of((entry.id, entry.totals)), records })
             };
             entries.into_iter().map(convert).collect()
         })
@@ -243,13 +233,13 @@ pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, V
     shard.with(|replica, ctx| {
         let log = replica.raft.log();
         let inheritance = replica.inheritance.as_deref();
-        let last = inheritance.map_or(LogMark::of(replica.raft.applied()), Inheritance::split_mark);
+        let last = inheritance.map_or(mark_of(replica.raft.applied()), Inheritance::split_mark);
         let Some(after) = after else { return Ok((last, Vec::new())) };
         if let Some(inheritance) = inheritance.filter(|_| after == last) {
             return Ok((last, vec![inheritance.last_entry()]));
         }
         let first = after.index.saturating_add(1);
-        let indices = match log.at(after.index).map(LogMark::of) {
+        let indices = match log.at(after.index).map(mark_of) {
             Some(mark) if mark == after && after.index < last.index => {
                 first..=log.run_end(first, PIECE_BYTES).min(last.index)
             }

@@ -47,9 +47,8 @@ mod wake_ups;
 mod watch;
 mod watch_index;
 
-pub use backup::{SavedEntry, ShardBackup};
+pub use backup::ShardBackup;
 pub use holds::{Backlog, LogHold, LogReader};
-pub use message::LogMark;
 pub use shards::Shards;
 pub use split_cost::HeldSplit;
 pub use wake_ups::WakeUp;

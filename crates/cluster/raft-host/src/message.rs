@@ -9,6 +9,7 @@ use slipring_raft::{EntryId, Envelope, Message, Totals};
 use slipring_ring::{Holders, Layout};
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::KeyCopy;
+use slipring_wire::LogMark;
 
 use crate::holds::LogHold;
 use crate::step::{Notice, Step};
@@ -224,19 +225,6 @@ pub(crate) struct Page {
     pub(crate) next: Option<Position>,
 }
 
-/// Names an entry. Time and revision tell it from one of another history, as after a forced recovery.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogMark {
-    /// The term of its leader.
-    pub term: u64,
-    /// Its place in the log.
-    pub index: u64,
-    /// The revision of the shard after it.
-    pub revision: u64,
-    /// The Unix millisecond at which its requests ran.
-    pub time_ms: u64,
-}
-
 /// Selects keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Filter {
@@ -318,10 +306,8 @@ pub(crate) fn is_flushing() -> Error {
     Error::unavailable("a shard still removes the keys of a flush; try again")
 }
 
-impl LogMark {
-    pub(crate) fn of((id, totals): (EntryId, Totals)) -> Self {
-        Self { term: id.term, index: id.index, revision: totals.revision, time_ms: totals.time_ms }
-    }
+pub(crate) fn mark_of((id, totals): (EntryId, Totals)) -> LogMark {
+    LogMark { term: id.term, index: id.index, revision: totals.revision, time_ms: totals.time_ms }
 }
 
 impl Filter {

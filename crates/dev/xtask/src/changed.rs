@@ -29,6 +29,7 @@ const FEATURE_CRATES: &[(&str, &[&str])] = &[
     ("slipring-queue", &["queue"]),
     ("slipring-s3", &["s3"]),
     ("slipring-scripts", &["script", "eval", "fcall"]),
+    ("slipring-snapshot", &["export", "rdb", "backup"]),
     ("slipring-telemetry", &["otlp", "otel", "trace"]),
 ];
 
@@ -127,6 +128,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/recording.py", &[Reader::Part("histories")]),
     ("tests/e2e/s3_sdks.py", &[Reader::Part("apps")]),
     ("tests/e2e/sentinel_clients.py", &[Reader::Part("clients")]),
+    ("tests/e2e/round_trip_drill.py", &[Reader::Part("apps")]),
     ("tests/e2e/sentinel_drill.py", &[Reader::Part("apps")]),
     ("tests/e2e/sentinel_servers.py", &[Reader::Part("apps"), Reader::Part("clients")]),
     ("tests/e2e/slow.txt", &[Reader::Module("conftest"), Reader::Package("xtask")]),

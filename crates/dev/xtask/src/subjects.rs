@@ -55,7 +55,7 @@ const SUBJECTS: &[(&str, &str)] = &[
          backup_schedule backup_services drill",
     ),
     ("sharded-backups", "backup_across_shards"),
-    ("imports", "cluster_import export import live_import sentinel_import"),
+    ("imports", "cluster_import export import live_export live_import sentinel_import"),
     ("operator", "operator rewind"),
     ("defaults", "defaults"),
     (

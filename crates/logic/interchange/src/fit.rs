@@ -94,6 +94,18 @@ pub enum Misfit {
     /// The user may not read the key.
     #[error("the user may not read some keys; use another --user")]
     Forbidden,
+    /// Clients wrote to a strong bucket while it was read key by key.
+    #[error(
+        "strong buckets that may have only a part of a transaction, because a snapshot needs a user who may read all keys; use \
+         such a user, or stop the writers"
+    )]
+    NoMoment,
+    /// The target of an export lacks `HPEXPIREAT`.
+    #[error("hashes with fields that expire need a target with Redis 7.4, Valkey 9 or later")]
+    ExpiringFields,
+    /// The target of an export keeps its cursor under this name.
+    #[error("the export keeps its cursor under this name; rename the key")]
+    ReservedName,
     /// The node cannot list the keys that only other replicas store.
     #[error(
         "buckets that may have more keys, because only one replica was scanned for the user's keys; use a user who may \

@@ -7,6 +7,7 @@ use slipring_model::Position;
 use slipring_model::saved_queue::bounded;
 pub use slipring_model::saved_queue::{SavedMessage, SavedQueue};
 use slipring_service::SavedRecord;
+use slipring_wire::{ShardedBucket, SnapshotStep};
 
 /// A request of an export or an import, in postcard after the name of its bucket. It may be repeated.
 ///
@@ -17,6 +18,8 @@ pub enum NodeRequest {
     Read(Position),
     /// Writes a key.
     Write(Native),
+    /// A step of a snapshot.
+    Snapshot(ShardedBucket, SnapshotStep),
 }
 
 /// Consecutive records of a bucket, with every write that was acknowledged before the request.

@@ -69,10 +69,15 @@ impl Step {
 impl Steps {
     /// The steps for the next piece.
     pub fn of(&mut self, piece: &Piece) -> Vec<Step> {
-        let key = &piece.key;
-        if let Some(whole) = whole(piece) {
-            return vec![Step::replacing(key.clone(), whole)];
+        match whole(piece) {
+            Some(whole) => vec![Step::replacing(piece.key.clone(), whole)],
+            None => self.of_elements(piece),
         }
+    }
+
+    /// As [`Self::of`], for a collection whose payload the server may not read.
+    pub fn of_elements(&mut self, piece: &Piece) -> Vec<Step> {
+        let key = &piece.key;
         let mut steps = Vec::new();
         if piece.is_first {
             self.length = 0;

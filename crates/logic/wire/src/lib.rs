@@ -21,7 +21,7 @@ mod sorted;
 mod status;
 mod usage;
 
-pub use backup::{Load, Save, SavedPage};
+pub use backup::{Load, LogMark, Save, SavedEntry, SavedPage, ShardedBucket, SnapshotStep};
 pub use batch::{Ack, DigestMany, ExecuteMany, Packed, Packer, StoreMany};
 pub use claim::Claim;
 pub use frame::{DecodeError, Frame, PROTOCOL_VERSION, PROTOCOL_VERSIONS};

@@ -1,4 +1,4 @@
-//! `slipring import` and `slipring export`: keys move between buckets and files, or come from a running Redis.
+//! `slipring import` and `slipring export`: keys move between buckets and files, or a running Redis.
 //!
 //! Both are ordinary clients with the rights of their user. They use the Redis port, and the HTTP port for data that Redis
 //! commands do not reach. The crate `interchange` has the formats.
@@ -8,6 +8,7 @@ mod cluster;
 mod progress;
 mod report;
 mod server;
+mod url;
 
 mod buckets;
 mod fetch;
@@ -20,6 +21,8 @@ mod loader;
 mod patch;
 mod records;
 mod sink;
+mod snapshots;
+mod to_file;
 
 mod compare;
 mod feed;
@@ -30,9 +33,12 @@ mod loss;
 mod primary;
 mod standing;
 
+mod to_server;
+
 mod export;
 mod import;
 
-pub use cluster::{Cluster, Forbidden, Nodes};
+pub use cluster::{Cluster, Conflict, Forbidden};
 pub use export::Export;
 pub use import::Import;
+pub use to_file::{SavedDatabase, ToFile};

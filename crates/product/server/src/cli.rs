@@ -206,7 +206,10 @@ enum Command {
     ///
     /// The command checks the whole source before it writes. It follows a running server until Ctrl-C, and then compares both sides.
     Import(transfer::Import),
-    /// Write the keys of buckets as JSON lines, or as an RDB file that Redis loads.
+    /// Write the keys of buckets as JSON lines, as an RDB file, or into a running Redis.
+    ///
+    /// Clients go on, and the export has one moment of the strong buckets. With --follow, the running server gets each later change
+    /// too, so that clients can switch to it within a second.
     Export(transfer::Export),
     /// Manage users, their permissions and their tokens.
     #[command(subcommand)]
@@ -502,8 +505,12 @@ fn run(cli: Cli, matches: &ArgMatches, program: Program) -> anyhow::Result<bool>
         }
         Command::Bucket(command) => command.run(&client)?,
         Command::Backup(command) => return command.run(&client, limit),
-        Command::Import(import) => return import.run(&client, limit, cli.json),
-        Command::Export(export) => return export.run(&client, limit, cli.json),
+        Command::Import(import) => {
+            return import.run(&transfer::Connected::new(&client, limit), limit, cli.json);
+        }
+        Command::Export(export) => {
+            return export.run(&transfer::Connected::new(&client, limit), limit, cli.json);
+        }
         Command::User(command) => Users(&client).run(&command)?,
         Command::Audit => Users(&client).audit()?,
         Command::Token(TokenCommand::Create(options)) => Admission(&client).create_token(&options)?,

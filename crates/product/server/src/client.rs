@@ -29,7 +29,7 @@ mod shards;
 mod shrink;
 mod status;
 mod tokens;
-mod transfer_steps;
+pub(crate) mod transfer_steps;
 mod upgrade;
 mod users;
 mod values;

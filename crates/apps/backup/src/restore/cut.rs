@@ -1,19 +1,18 @@
 //! The records of all parts of a bucket at the chosen moment.
 //!
-//! The logs of its shards end at one time. A transaction across shards may have its decision before that time, and the entries that
-//! store some of its writes after it. Those writes are in the ledgers then, and become one more layer.
+//! The logs of its shards end at one time. The writes that only the ledgers have then become further layers.
 //!
 //! A part is a shard of the backup. If that has split by the moment, the logs of its halves follow its own.
 //!
 //! Invariant: a cut contains all writes of a transaction, or none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::{Position, SLOT_COUNT, limits, planted};
 use slipring_service::SavedRecord;
-use slipring_service::keyspace::is_flush_mark;
-use slipring_service::ledger::{self, Line, ShardWrites};
+use slipring_snapshot::splices;
+use slipring_snapshot::transactions::{Addition, additions, is_bookkeeping};
 use tempfile::TempDir;
 
 use crate::archive::Archive;
@@ -22,7 +21,6 @@ use crate::files::Files;
 use crate::layers::{Layer, State, placed};
 use crate::manifest::{Log, Part};
 use crate::replay::{SORTED_BYTES, layer_of, layers_of};
-use crate::splices;
 use crate::target::Target;
 use crate::timeline::ShardLog;
 
@@ -30,8 +28,6 @@ use crate::timeline::ShardLog;
 const SCRATCH_FILE_BYTES: usize = 256 * 1024;
 /// Each shard begins at a multiple of so many slots.
 const SHARD_SLOTS_MIN: u16 = SLOT_COUNT / limits::BUCKET_SHARDS_MAX as u16;
-/// A flush in a ledger ends every saved key, and the revisions of prepared writes begin above those of all saved records.
-const ABOVE_SAVED: u64 = ledger::PROVISIONAL_REVISION_MIN;
 
 /// One part of a bucket, and the logs that lead from its layers to the chosen moment.
 pub(super) struct Source<'s> {
@@ -79,37 +75,18 @@ impl<'s> Logs<'s> {
 /// The parts at a Unix millisecond, or at the ends of their logs.
 pub(super) fn cut<'s>(sources: &'s [Source<'s>], at_ms: Option<u64>) -> Result<Vec<Cut<'s>>, Error> {
     let mut cuts = Vec::new();
-    let mut ledgers = Vec::new();
+    let mut all_bookkeeping = Vec::new();
     for source in sources {
         let flushed_until = BTreeMap::from([(source.logs.start, 0)]);
         let mut cut = Cut { source, scratch: None, later: Vec::new(), flushed_until };
         let mut bookkeeping = cut.read_first_slot()?;
         cut.replay(&source.logs, at_ms, &mut bookkeeping)?;
-        let mut lines = Vec::new();
-        for (position, record) in
-            bookkeeping.into_values().filter(|record| !record.writes.is_empty()).map(placed)
-        {
-            if is_flush_mark(&record.name) {
-                cut.flush_shard(position, record.revision);
-            } else {
-                lines.push((position, Line::decode(&record.value()).map_err(|_| malformed())?));
-            }
-        }
-        ledgers.push(lines);
+        all_bookkeeping.extend(bookkeeping.into_values());
         cuts.push(cut);
     }
-    let decided =
-        |(_, line): &(_, Line)| if let Line::Committed { id, .. } = line { Some(*id) } else { None };
-    let committed: BTreeSet<_> = ledgers.iter().flatten().filter_map(decided).collect();
-    for (cut, lines) in cuts.iter_mut().zip(ledgers) {
-        // Planted bug: a restore ignores the prepared writes of committed transactions.
-        for (position, line) in lines.into_iter().filter(|_| !planted("RestoreIgnoresPrepared")) {
-            if let Line::Prepared { id, writes, .. } = line
-                && committed.contains(&id)
-            {
-                cut.add(position, &writes)?;
-            }
-        }
+    for addition in additions(all_bookkeeping.into_iter()).map_err(|_| malformed())? {
+        let cut = cuts.iter_mut().rfind(|cut| cut.source.logs.start <= addition.within);
+        cut.ok_or_else(malformed)?.add(addition)?;
     }
     Ok(cuts)
 }
@@ -148,7 +125,7 @@ impl Cut<'_> {
         if logs.runs.iter().any(|(_, log)| !log.files.is_empty()) {
             let layers = layers_of(&logs.runs, at_ms, self.scratch()?, SORTED_BYTES, &mut |entry| {
                 has_begun = true;
-                for record in entry.records.iter().filter(|record| is_bookkeeping(record)) {
+                for record in entry.records.iter().filter(|record| is_bookkeeping(&record.name)) {
                     let earlier = bookkeeping.remove(&record.name);
                     bookkeeping.insert(record.name.clone(), splices::apply(earlier, record.clone()));
                 }
@@ -185,7 +162,7 @@ impl Cut<'_> {
             state.cells.peek().map(|(at, _)| at.slot()).filter(|slot| slot.0 % SHARD_SLOTS_MIN == 0)
         {
             while let Some((_, cell)) = state.cells.next_if(|(at, _)| at.slot() == slot)? {
-                if is_bookkeeping(&cell) {
+                if is_bookkeeping(&cell.name) {
                     bookkeeping.insert(cell.name.clone(), cell);
                 }
             }
@@ -193,26 +170,18 @@ impl Cut<'_> {
         Ok(bookkeeping)
     }
 
-    /// Adds prepared writes from the ledger at a position. Their keys were locked, so no saved change of them is later, and no other
-    /// prepared one exists.
-    fn add(&mut self, ledger: Position, writes: &ShardWrites) -> Result<(), Error> {
-        if writes.flushes {
-            self.flush_shard(ledger, ABOVE_SAVED);
+    fn add(&mut self, Addition { within, flushed_until, records }: Addition) -> Result<(), Error> {
+        if let Some(until) = flushed_until {
+            self.flush_shard(within, until);
         }
-        let mut records = BTreeMap::new();
-        for change in &writes.changes {
-            let cell = writes.cell_after(ABOVE_SAVED, change).map_err(|_| malformed())?;
-            let (position, record) = placed(SavedRecord::of(&change.name, &cell.unwrap_or_default()));
-            records.insert((position, change.name.clone()), record);
+        if !records.is_empty() {
+            let by_name =
+                records.into_iter().map(placed).map(|(at, record)| ((at, record.name.clone()), record));
+            let layer = layer_of(self.scratch()?, by_name.collect::<BTreeMap<_, _>>().into_values())?;
+            self.later.push(layer);
         }
-        let layer = layer_of(self.scratch()?, records.into_values())?;
-        self.later.push(layer);
         Ok(())
     }
-}
-
-fn is_bookkeeping(record: &SavedRecord) -> bool {
-    is_flush_mark(&record.name) || ledger::line_number(&record.name).is_some()
 }
 
 fn scratch_files<'f>(files: Files<'f>, target: &'f Target) -> Files<'f> {
@@ -232,7 +201,7 @@ mod tests {
     use slipring_node::backup::{LogMark, SavedEntry};
     use slipring_service::Cell;
     use slipring_service::keyspace::{ShardRecord, flush_mark};
-    use slipring_service::ledger::{RecordChange, TransactionId};
+    use slipring_service::ledger::{self, Line, RecordChange, ShardWrites, TransactionId};
 
     use super::*;
     use crate::files::Writer;

@@ -1,8 +1,7 @@
 //! Restores the Lua functions of a bucket. They are in its own record, a cell without a key: a version, and the libraries.
 
-use bytes::Buf;
 use slipring_formats::rdb::{self, StoredLibrary};
-use slipring_model::{BucketId, Position, limits, record_name};
+use slipring_model::{BucketId, Position, record_name};
 use slipring_node::backup::{LogMark, Step};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_service::{SavedRecord, SavedWrite};
@@ -43,15 +42,9 @@ pub(super) fn restore(
 
 /// The version, and the libraries.
 fn decode(record: &SavedRecord) -> Result<(u64, Vec<StoredLibrary>), Error> {
-    let mut value = record.writes.last().and_then(|write| write.value.clone()).unwrap_or_default();
-    let version = value.try_get_u64().unwrap_or(0);
-    if value.is_empty() {
-        return Ok((version, Vec::new()));
-    }
-    let invalid = |_| {
+    slipring_snapshot::libraries_in(record).ok_or_else(|| {
         Error::Refused(
             "the functions of the bucket are invalid; choose another backup with --backup".to_owned(),
         )
-    };
-    Ok((version, rdb::restore_stored_libraries(&value, 2 * limits::VALUE_BYTES_MAX).map_err(invalid)?))
+    })
 }

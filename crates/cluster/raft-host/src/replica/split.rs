@@ -11,6 +11,7 @@ use bytes::Bytes;
 use slipring_model::Position;
 use slipring_raft::{Base, Body, Control, Entry, EntryId, Notes, Totals, Vote};
 use slipring_tasks::warn_limited;
+use slipring_wire::LogMark;
 
 use super::leader::Leader;
 use super::own_log::OwnLog;
@@ -18,7 +19,7 @@ use super::propose::Basis;
 use super::time::{HeardTime, entry_time_ms};
 use super::watched_keys::RecentDeletions;
 use super::{Replica, ReplicaContext, overlap};
-use crate::message::LogMark;
+use crate::message::mark_of;
 use crate::store::{Applied, Batch, Census, Gap, Recovery, Split, State, Store};
 
 /// The log of a half begins so far after the split, so that none of its entries has the id of one that the parent adds later.
@@ -42,7 +43,7 @@ pub(crate) struct Inheritance {
 impl Inheritance {
     /// The entry with the split.
     pub(crate) fn split_mark(&self) -> LogMark {
-        LogMark::of((self.split.base.id, self.split.base.totals))
+        mark_of((self.split.base.id, self.split.base.totals))
     }
 
     /// For its readers, the parent's log ends with this empty entry, after which the logs of both halves begin.
@@ -54,7 +55,7 @@ impl Inheritance {
 
     pub(crate) fn last_mark(&self) -> LogMark {
         let Entry { id, totals, .. } = self.last_entry();
-        LogMark::of((id, totals))
+        mark_of((id, totals))
     }
 
     /// The log of a half. Its only entry is committed, and carries the lag of the parent's clock.

@@ -7,9 +7,10 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, NodeId};
 use slipring_ring::GROWTH_LEVEL;
+use slipring_wire::LogMark;
 
 use super::Shard;
-use crate::message::{Body, LogMark};
+use crate::message::Body;
 
 const QUESTION_PATIENCE: Duration = Duration::from_secs(1);
 

@@ -1,11 +1,7 @@
-//! The state of a connection that asks for an RDB file. `commands/snapshot` fills the file.
+//! The state of a connection that asks for an RDB file. `commands/snapshot` sends the file.
 
-use std::collections::VecDeque;
-use std::io::Empty;
-
-use bytes::Bytes;
-use slipring_formats::rdb::FileWriter;
-use slipring_model::{BucketId, Cursor};
+use slipring_model::BucketId;
+use tokio::sync::mpsc::Receiver;
 
 /// What a client has asked for with `REPLCONF` and `SYNC`.
 #[derive(Default)]
@@ -19,13 +15,19 @@ pub(crate) struct Replication {
 
 /// A file that is being sent.
 pub(crate) struct Snapshot {
-    pub(crate) file: FileWriter<Vec<u8>, Empty>,
     /// It stands before and after the file, whose length is unknown.
     pub(crate) mark: String,
     pub(crate) has_begun: bool,
-    /// The remaining buckets, each with its database number.
-    pub(crate) buckets: VecDeque<(BucketId, u32)>,
-    /// The scan of the first of them, `None` after its last page, and the rest of the current page.
-    pub(crate) cursor: Option<Cursor>,
-    pub(crate) keys: Vec<Bytes>,
+    /// The buckets, each with its database number.
+    pub(crate) buckets: Vec<(BucketId, u32)>,
+    /// Present once a thread writes the file.
+    pub(crate) parts: Option<Receiver<FilePart>>,
+}
+
+/// What the thread of a file gives to its connection.
+pub(crate) enum FilePart {
+    Bytes(Vec<u8>),
+    End,
+    /// The reply to the client.
+    Failure(String),
 }

@@ -73,6 +73,29 @@ impl<W: Write, S: Read + Write + Seek> FileWriter<W, S> {
         self.pass_on()
     }
 
+    /// Adds all pieces of a key without the spool. It reads them twice if there are several.
+    pub fn key<E: From<io::Error>>(
+        &mut self,
+        mut pieces: impl Iterator<Item = Result<Piece, E>> + Clone,
+    ) -> Result<(), E> {
+        let Some(first) = pieces.next().transpose()? else { return Ok(()) };
+        self.outline.clear();
+        self.outline.add(&first.value);
+        for piece in pieces.clone() {
+            self.outline.add(&piece?.value);
+        }
+        self.begin_key(first.database, &first.key, first.expires_at, self.outline.kind(&first.value));
+        write_value::head(&mut self.writer, &self.outline, &first.value);
+        for piece in std::iter::once(Ok(first)).chain(pieces) {
+            let piece = piece?;
+            self.body(&piece.value)?;
+            if piece.is_last {
+                write_value::tail(&mut self.writer, &self.outline, &piece.value);
+            }
+        }
+        Ok(self.pass_on()?)
+    }
+
     /// Adds a whole key from its payload, which [`dump`] has made.
     pub fn dumped(
         &mut self,
@@ -88,11 +111,6 @@ impl<W: Write, S: Read + Write + Seek> FileWriter<W, S> {
         self.pass_on()?;
         self.checksum.update(value);
         self.output.write_all(value)
-    }
-
-    /// The output so far.
-    pub fn output(&mut self) -> &mut W {
-        &mut self.output
     }
 
     /// Ends the file, and returns its output.

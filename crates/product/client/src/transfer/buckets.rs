@@ -7,6 +7,7 @@ use crate::output::note;
 use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 use slipring_interchange::{Bucket, Misfit};
+use slipring_model::Together;
 
 use crate::transfer::cluster::Cluster;
 use crate::transfer::server::Server;
@@ -99,6 +100,10 @@ pub(crate) struct Buckets {
     pub(crate) caches: Vec<u32>,
     /// The numbers of the buckets that a check only assumes. Any command would create them.
     pub(crate) planned: Vec<u32>,
+    /// The names of the cluster's other buckets.
+    pub(crate) others: Vec<String>,
+    /// The rules of `together`, by the numbers of the databases.
+    pub(crate) together: BTreeMap<u32, Together>,
 }
 
 impl Buckets {
@@ -115,6 +120,8 @@ impl Buckets {
             warnings: Vec::new(),
             caches: Vec::new(),
             planned: Vec::new(),
+            others: Vec::new(),
+            together: BTreeMap::new(),
         };
         for option in options {
             let (database, name) = match option.split_once('=') {
@@ -134,6 +141,9 @@ impl Buckets {
                 );
             }
         }
+        let names = known.iter().filter_map(|bucket| bucket.get("name")?.as_str());
+        buckets.others =
+            names.filter(|name| buckets.all().all(|(_, own)| own.name != *name)).map(str::to_owned).collect();
         Ok(buckets)
     }
 
@@ -206,6 +216,9 @@ impl Buckets {
                 "bucket \"{name}\" {action} once {whose} {max_bytes} bytes; to keep all keys, first raise max_bytes with \
                  `slipring bucket set`"
             ));
+        }
+        if let Some(rules) = policy("together").as_str() {
+            self.together.insert(database, rules.parse()?);
         }
         if self.by_database.insert(database, bucket).is_some() {
             bail!("--bucket names two buckets for database {database}; write each as DATABASE=NAME");

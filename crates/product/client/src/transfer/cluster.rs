@@ -1,7 +1,6 @@
 //! What a transfer asks the HTTP port.
 
 use std::fmt;
-use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -23,8 +22,8 @@ pub trait Cluster {
     /// The Redis addresses of the nodes, beginning with those that the user has given.
     fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>>;
 
-    /// The HTTP ports of the members. `limit` is the timeout of a step, and of its retries.
-    fn nodes(&self, limit: Duration) -> Box<dyn Nodes + '_>;
+    /// Sends an encoded request, and repeats it on other nodes after a failure. The error may be [`Forbidden`] or a [`Conflict`].
+    fn step(&self, request: &[u8]) -> anyhow::Result<Vec<u8>>;
 
     /// Calls `each` with the pages of the keys of a global bucket whose writes other clusters may lack.
     fn unsent_keys(
@@ -34,18 +33,16 @@ pub trait Cluster {
     ) -> anyhow::Result<()>;
 }
 
-/// Any node of the cluster.
-pub trait Nodes {
-    /// Sends an encoded request, and repeats it on other nodes after a failure. The error may be [`Forbidden`].
-    fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>>;
-}
-
 /// The user may not take the steps of a transfer.
 #[derive(Debug)]
 pub struct Forbidden(pub String);
 
-impl dyn Nodes + '_ {
-    pub(crate) fn read(&mut self, bucket: &Bucket, from: Position) -> anyhow::Result<Page> {
+/// The state of the bucket does not allow a step.
+#[derive(Debug)]
+pub struct Conflict(pub String);
+
+impl dyn Cluster + '_ {
+    pub(crate) fn read(&self, bucket: &Bucket, from: Position) -> anyhow::Result<Page> {
         let answer = self.step(&postcard::to_vec(&(&bucket.name, NodeRequest::Read(from)))?);
         let page = answer.and_then(|answer| postcard::from_bytes(&answer).context(UNREADABLE));
         page.with_context(|| {
@@ -56,7 +53,7 @@ impl dyn Nodes + '_ {
         })
     }
 
-    pub(crate) fn write(&mut self, bucket: &Bucket, native: Native) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, bucket: &Bucket, native: Native) -> anyhow::Result<()> {
         let key = quoted(&native.key);
         let request = postcard::to_vec(&(&bucket.name, NodeRequest::Write(native)))?;
         self.step(&request).map(drop).with_context(|| format!("cannot write the key {key}"))
@@ -70,3 +67,11 @@ impl fmt::Display for Forbidden {
 }
 
 impl std::error::Error for Forbidden {}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Conflict {}

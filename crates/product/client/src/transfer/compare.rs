@@ -43,7 +43,7 @@ pub(crate) enum Remedy {
 }
 
 /// The name in the first line of a library, such as `#!lua name=counters`.
-fn library_name(code: &[u8]) -> Option<&[u8]> {
+pub(crate) fn library_name(code: &[u8]) -> Option<&[u8]> {
     let header = code.split(|byte| *byte == b'\n').next()?;
     header.split(u8::is_ascii_whitespace).find_map(|word| {
         let (option, name) = word.split_at_checked(b"name=".len())?;

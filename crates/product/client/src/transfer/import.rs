@@ -3,19 +3,16 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::credentials::read_secret;
 use crate::grammar::FILE;
 use crate::output::{note, say};
 use anyhow::{Context, anyhow, bail, ensure};
-use percent_encoding::percent_decode_str;
 use serde_json::json;
 use slipring_formats::rdb::{Cause, Damage};
 use slipring_input::address::{self, REDIS_PORT, Url};
 use slipring_interchange::command;
-use slipring_security::trusting;
 
 use crate::transfer::buckets::{Buckets, Databases};
 use crate::transfer::cluster::Cluster;
@@ -30,6 +27,7 @@ use crate::transfer::pipeline::Pipeline;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{Report, Sample, counted};
 use crate::transfer::server::{Lost, Server};
+use crate::transfer::url::{self, login_of, tls_of};
 
 /// Fewer keys would not repay the logins of further connections.
 const PARALLEL_KEYS_MIN: u64 = 5000;
@@ -144,7 +142,7 @@ impl Import {
         };
         let takes_all = self.databases.is_none() && self.bucket.is_empty() && database.is_none();
         let cluster = Server::cluster(client, &self.redis, limit)?;
-        let interrupts = Interrupts::listen()?;
+        let interrupts = Interrupts::listen(Phase::consequence)?;
         let progress = Progress::new(is_json);
         let transfer = || {
             let mut buckets = buckets;
@@ -207,13 +205,8 @@ impl Import {
         );
         let Some(text) = self.source.to_str().filter(|text| text.contains("://")) else {
             // The error for a missing file would repeat the password.
-            let is_login = self
-                .source
-                .to_str()
-                .and_then(|text| text.rsplit_once('@'))
-                .is_some_and(|(login, _)| login.contains(':'));
             ensure!(
-                !is_login || self.source.exists(),
+                !url::has_login(&self.source) || self.source.exists(),
                 "the source is no file; the address of a server must begin with redis:// or rediss://"
             );
             let has_login = self.source_ca.is_some() || self.source_password_file.is_some();
@@ -236,25 +229,8 @@ impl Import {
     }
 
     fn source(&self, url: &Url<'_>, limit: Duration) -> anyhow::Result<Server> {
-        let tls = match (url.scheme.as_str(), &self.source_ca) {
-            ("redis" | "valkey", None) => None,
-            ("redis" | "valkey", Some(_)) => bail!("--source-ca needs a source that begins with rediss://"),
-            ("rediss" | "valkeys", file) => Some(Arc::new(trusting(file.as_deref(), None)?)),
-            _ => bail!("the URL of the source must begin with redis:// or rediss://"),
-        };
-        let decoded = |text| percent_decode_str(text).collect::<Vec<u8>>();
-        let (user, password) = match (&self.source_password_file, url.login.split_once(':')) {
-            (Some(path), login) => {
-                (login.map_or(url.login, |(user, _)| user), read_secret(path)?.into_bytes())
-            }
-            (None, Some((user, password))) => (user, decoded(password)),
-            (None, None) => ("", decoded(url.login)),
-        };
-        // Before Redis 6, AUTH has no user.
-        let login = match user {
-            "" => (!password.is_empty()).then(|| command([&"AUTH", &password])),
-            _ => Some(command([&"AUTH", &decoded(user), &password])),
-        };
+        let tls = tls_of(url, self.source_ca.as_deref(), "source")?;
+        let login = login_of(url, self.source_password_file.as_deref())?;
         let Some(master_name) = &self.sentinel_master else {
             return Ok(Server::source(url.address.with_port(REDIS_PORT), tls, login, limit));
         };
@@ -390,7 +366,7 @@ impl Run<'_> {
             Pipeline::parallel(&self.cluster)
         };
         let mut loader = Loader::new(self.buckets, Some(&mut pipeline));
-        loader.nodes = Some(self.client.nodes(self.cluster.limit));
+        loader.nodes = Some(self.client);
         loader.postpones = has_commands;
         files.read((self.progress, "importing"), &mut |item| loader.take(item))?;
         let report = loader.finish()?;

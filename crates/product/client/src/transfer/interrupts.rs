@@ -1,4 +1,4 @@
-//! SIGINT and SIGTERM during an import: one of them ends the following, and any other ends the process with a message.
+//! SIGINT and SIGTERM during an import or a live export: one of them ends the following, and any other ends the process with a message.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use futures::future::select;
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The phases of an import.
+/// The phases of a transfer. Their descriptions are those of an import.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// The buckets are unchanged.
@@ -43,7 +43,8 @@ impl Phase {
 }
 
 impl Interrupts {
-    pub(crate) fn listen() -> anyhow::Result<Self> {
+    /// `consequence` tells the state of the data if the process ends in a phase.
+    pub(crate) fn listen(consequence: fn(Phase) -> &'static str) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let (mut interrupt, mut terminate) = {
             let _context = runtime.enter();
@@ -56,7 +57,7 @@ impl Interrupts {
                 runtime.block_on(select(Box::pin(interrupt.recv()), Box::pin(terminate.recv())));
                 let mut phase = shared.0.lock();
                 if *phase != Phase::Following {
-                    note!("\nslipring: interrupted; {}", phase.consequence());
+                    note!("\nslipring: interrupted; {}", consequence(*phase));
                     std::process::exit(1);
                 }
                 *phase = Phase::Finishing;

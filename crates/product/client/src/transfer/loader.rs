@@ -9,7 +9,7 @@ use slipring_interchange::{Bucket, Item, Logged, Misfit, Step, StepKind, Steps, 
 use slipring_model::limits::KEY_BYTES_MAX;
 
 use crate::transfer::buckets::Buckets;
-use crate::transfer::cluster::Nodes;
+use crate::transfer::cluster::Cluster;
 use crate::transfer::fetch::{Fetched, Fetcher, Scan, on};
 use crate::transfer::pipeline::Pipeline;
 use crate::transfer::progress::{Progress, now_ms};
@@ -20,7 +20,7 @@ pub(crate) struct Loader<'l> {
     buckets: &'l Buckets,
     pipeline: Option<&'l mut Pipeline>,
     /// The way for siblings and queues, which only files contain.
-    pub(crate) nodes: Option<Box<dyn Nodes + 'l>>,
+    pub(crate) nodes: Option<&'l dyn Cluster>,
     /// Whether each expiry is postponed, because commands follow.
     pub(crate) postpones: bool,
     /// Whether a key that does not fit deletes its earlier value.
@@ -142,7 +142,7 @@ impl<'l> Loader<'l> {
         }
         // An earlier write to the same key must not arrive later.
         pipeline.flush()?;
-        self.nodes.as_mut().expect("the loader of a file has nodes").write(bucket, native)
+        self.nodes.expect("the loader of a file has nodes").write(bucket, native)
     }
 
     /// Redis has one set of libraries for all databases, so each strong bucket gets it.

@@ -4,6 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
+/// The steps of a bar without a unit.
+const SHARES: u64 = 1000;
+
 /// One bar that shows each phase in turn. It appears only on a terminal, and disappears when its last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Progress(pub(crate) ProgressBar);
@@ -24,6 +27,20 @@ impl Progress {
 
     pub(crate) fn keys(&self, action: &'static str, total: u64) {
         self.begin("{msg} {bar:30} {human_pos}/{human_len} keys, {eta} left", action, total);
+    }
+
+    /// Begins work on an unknown number of keys.
+    pub(crate) fn counting(&self, action: &'static str) {
+        self.begin("{spinner} {msg}: {human_pos} keys", action, 0);
+    }
+
+    /// Begins work whose position is set by [`Self::set_share`].
+    pub(crate) fn shares(&self, action: &'static str) {
+        self.begin("{msg} {bar:30} {percent} %, {eta} left", action, SHARES);
+    }
+
+    pub(crate) fn set_share(&self, share: f64) {
+        self.0.set_position((share * SHARES as f64) as u64);
     }
 
     pub(crate) fn waiting(&self, text: impl Into<String>) {

@@ -1,4 +1,5 @@
-//! Exports one bucket. Its stored records give the keys, strings, siblings and queues, and the Redis port gives the collections.
+//! Exports one bucket. Its stored records give the keys, strings, siblings and queues. The collections come from a snapshot, or else
+//! from the Redis port.
 //!
 //! Invariant: a record never changes its position, so the pages contain each key and each message once, whatever clients do.
 
@@ -8,12 +9,13 @@ use bytes::Bytes;
 use slipring_formats::rdb::{Piece, Record, Value};
 use slipring_interchange::native::{Content, Native, Page, SavedQueue, Sibling};
 use slipring_interchange::{Bucket, Misfit};
-use slipring_model::{Position, record_name};
+use slipring_model::{BucketId, Position, record_name};
 use slipring_queue::limits::BATCH_MAX;
 use slipring_queue::saved;
 use slipring_service::{Kind, SavedRecord, SavedWrite};
+use slipring_snapshot::View;
 
-use crate::transfer::cluster::{Cluster, Nodes};
+use crate::transfer::cluster::Cluster;
 use crate::transfer::fetch::{Fetched, Fetcher, PAGE_KEYS, Scan};
 use crate::transfer::progress::Progress;
 use crate::transfer::sink::Sink;
@@ -24,8 +26,8 @@ const LINE_BYTES: usize = 1 << 20;
 const DELETED_AT_MS: u64 = 1_000_000_000_000;
 
 pub(crate) struct BucketExport<'e, 'f> {
-    pub(crate) nodes: &'e mut dyn Nodes,
-    pub(crate) fetcher: &'e mut Fetcher,
+    /// Returns the records from a position on.
+    pub(crate) read: &'e mut dyn FnMut(Position) -> anyhow::Result<Page>,
     pub(crate) sink: &'e mut Sink<'f>,
     pub(crate) progress: &'e Progress,
     pub(crate) bucket: &'e Bucket,
@@ -53,34 +55,50 @@ impl Window {
 
 impl BucketExport<'_, '_> {
     pub(crate) fn window(&mut self, from: Position) -> anyhow::Result<Window> {
-        Ok(Window { from, page: self.nodes.read(self.bucket, from)? })
+        Ok(Window { from, page: (self.read)(from)? })
     }
 
-    /// Exports all keys, beginning with the first window.
-    pub(crate) fn all(&mut self, mut window: Window) -> anyhow::Result<()> {
+    /// Exports all keys of a running bucket, beginning with the first window.
+    pub(crate) fn all(&mut self, fetcher: &mut Fetcher, first: Window) -> anyhow::Result<()> {
+        self.each_window(first, &mut |export, others| {
+            export.fetch(fetcher, &others.iter().copied().map(key_of).collect::<Vec<_>>()).map(drop)
+        })
+    }
+
+    /// Exports the headers of each window. `rest` gets those whose values need more than their records.
+    fn each_window(
+        &mut self,
+        mut window: Window,
+        rest: &mut dyn FnMut(&mut Self, &[&SavedRecord]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         loop {
             self.sink.report.reject_unnamed(Misfit::Forbidden, window.page.forbidden_keys);
             let mut others = Vec::new();
             for header in window.page.records.iter().filter(|record| !record_name::is_cell(&record.name)) {
-                others.extend(self.header(&window, header)?);
+                others.extend(self.header(&window, header)?.map(|_| header));
             }
-            self.fetch(&others)?;
+            rest(self, &others)?;
             let Some(next) = window.page.next else { return Ok(()) };
             window = self.window(next)?;
         }
     }
 
     /// Exports the keys that the Redis port shows.
-    pub(crate) fn scanned(&mut self, mut scan: Scan) -> anyhow::Result<()> {
-        while let Some(keys) = scan.next(&mut self.fetcher.server, self.bucket.number)? {
-            self.fetch(&keys)?;
+    pub(crate) fn scanned(&mut self, fetcher: &mut Fetcher, mut scan: Scan) -> anyhow::Result<()> {
+        while let Some(keys) = scan.next(&mut fetcher.server, self.bucket.number)? {
+            self.fetch(fetcher, &keys)?;
         }
         self.sink.report.reject_unnamed(Misfit::OneReplica, scan.is_partial.into());
         Ok(())
     }
 
     /// Exports the keys that other clusters may lack. With a first window, they have their siblings.
-    pub(crate) fn unsent(&mut self, cluster: &dyn Cluster, mut window: Option<Window>) -> anyhow::Result<()> {
+    pub(crate) fn unsent(
+        &mut self,
+        fetcher: &mut Fetcher,
+        cluster: &dyn Cluster,
+        mut window: Option<Window>,
+    ) -> anyhow::Result<()> {
         cluster.unsent_keys(&self.bucket.name, &mut |keys| {
             let mut others = Vec::new();
             for key in keys {
@@ -89,7 +107,7 @@ impl BucketExport<'_, '_> {
                     None => others.push(key.clone()),
                 }
             }
-            for deleted in self.fetch(&others)? {
+            for deleted in self.fetch(fetcher, &others)? {
                 self.string(deleted, Bytes::new(), Some(DELETED_AT_MS))?;
             }
             Ok(())
@@ -111,7 +129,7 @@ impl BucketExport<'_, '_> {
 
     /// Exports a key from its records, or returns it for a read through the Redis port.
     fn header(&mut self, window: &Window, header: &SavedRecord) -> anyhow::Result<Option<Bytes>> {
-        let key = Bytes::from(record_name::key_of(&header.name).into_owned());
+        let key = key_of(header);
         let now_ms = window.page.now_ms;
         if !header.is_live(now_ms) || !is_untyped(header) {
             return Ok(Some(key));
@@ -208,10 +226,10 @@ impl BucketExport<'_, '_> {
     }
 
     /// Exports keys through the Redis port, and returns those that do not exist.
-    fn fetch(&mut self, keys: &[Bytes]) -> anyhow::Result<Vec<Bytes>> {
+    fn fetch(&mut self, fetcher: &mut Fetcher, keys: &[Bytes]) -> anyhow::Result<Vec<Bytes>> {
         let mut absent = Vec::new();
         for page in keys.chunks(PAGE_KEYS) {
-            self.fetcher.fetch(self.bucket.number, page, &mut |fetched| match fetched {
+            fetcher.fetch(self.bucket.number, page, &mut |fetched| match fetched {
                 Fetched::Record(Record::Piece(piece)) => {
                     self.sink.record(Record::Piece(Piece { database: self.database, ..piece }))
                 }
@@ -225,6 +243,37 @@ impl BucketExport<'_, '_> {
         }
         Ok(absent)
     }
+}
+
+/// Exports a bucket of a snapshot as a database, without the values that have expired at `now_ms`.
+pub(crate) fn export_view(
+    view: View<'_>,
+    (database, bucket): (u32, &Bucket),
+    now_ms: u64,
+    sink: &mut Sink<'_>,
+    progress: &Progress,
+) -> anyhow::Result<()> {
+    let id = BucketId(bucket.id);
+    let read = &mut |from| {
+        let page = view.page(id, from)?;
+        Ok(Page { records: page.records, next: page.next, forbidden_keys: 0, now_ms })
+    };
+    let mut export = BucketExport { read, sink, progress, bucket, database };
+    let first = export.window(Position(0))?;
+    export.each_window(first, &mut |export, others| {
+        for header in others {
+            let pieces = if bucket.shards.is_some() { View::pieces } else { View::quorum_pieces };
+            for piece in pieces(view, id, header, database, now_ms) {
+                export.sink.record(Record::Piece(piece?))?;
+            }
+        }
+        export.progress.0.inc(others.len() as u64);
+        Ok(())
+    })
+}
+
+pub(crate) fn key_of(header: &SavedRecord) -> Bytes {
+    record_name::key_of(&header.name).into_owned().into()
 }
 
 /// Takes the subkey and the content of a cell.

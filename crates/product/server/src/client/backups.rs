@@ -16,11 +16,12 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use serde_json::{Value, json};
 use slipring_backup::{
-    Archive, Cover, Error, Moment, Omissions, Progress, Restored, Retention, Scope, Selection, Summary,
-    Target, Timeline, merge_covers,
+    Archive, Cover, Error, Moment, Omissions, Opened, OpenedBucket, Progress, Restored, Retention, Scope,
+    Selection, Summary, Target, Timeline, merge_covers,
 };
 use slipring_client::grammar::{FILE, LIFE};
 use slipring_client::output::{explain, note, say};
+use slipring_client::transfer::{SavedDatabase, ToFile};
 
 use super::{Client, table, time};
 use crate::disk_key;
@@ -83,6 +84,11 @@ pub(crate) enum BackupCommand {
     /// archived logs. If a flush, a deleted bucket, a rewind or a gap follows the last backup, the command writes nothing, and prints
     /// the choices for --at. After an interruption, the same command continues. The exit code is 1 if data is missing.
     Restore(Restoring),
+    /// Write the keys of a backup as an RDB file that Redis loads, or as JSON lines. Needs no node.
+    ///
+    /// It chooses the backup and the moment as a restore does. Without --bucket, it takes the databases, and names the other buckets.
+    /// The exit code is 1 if keys of the chosen buckets are missing, or do not fit the format.
+    Export(Exporting),
     /// Return the buckets of the running cluster to a past moment, from the target of its schedule.
     ///
     /// It first prints what each bucket will return to. The cluster then restores copies while clients go on, and pauses them only
@@ -165,6 +171,26 @@ pub(crate) struct Restoring {
     renumber: bool,
 }
 
+#[derive(Args)]
+pub(crate) struct Exporting {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    output: ToFile,
+    /// The backup, as the list shows it. Without --at, no later write is exported. By default, the last one.
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Only this bucket of the backup, which becomes database 0. If it is repeated, the buckets keep their numbers.
+    #[arg(long, value_name = "NAME")]
+    bucket: Vec<String>,
+    /// Export strong buckets as they were at this moment, in any form that `slipring backup restore` takes.
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    at: Option<Moment>,
+    /// The cluster whose backups to use, as the list shows it. Needed if the target has several.
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+}
+
 struct Bar(ProgressBar);
 
 impl BackupCommand {
@@ -210,6 +236,7 @@ impl BackupCommand {
                 return prune(client, &place.open(limit)?, &retention);
             }
             Self::Restore(restoring) => return restoring.run(client, limit),
+            Self::Export(exporting) => return exporting.run(client, limit),
             Self::Rewind(rewinding) => rewinding.run(client)?,
             Self::Schedule { off: true, .. } => {
                 state::show(client, &client.ask_json("DELETE", "/v1/backups/schedule", None)?)?
@@ -246,6 +273,35 @@ impl Place {
             note!("slipring: {notice}");
         }
         Ok(Archive { target, key })
+    }
+}
+
+impl Exporting {
+    fn run(self, client: &Client, limit: Duration) -> anyhow::Result<bool> {
+        let is_alone = self.bucket.len() == 1;
+        let selection = Selection {
+            backup: self.backup,
+            buckets: self.bucket,
+            moment: self.at,
+            cluster: self.cluster,
+            ..Selection::default()
+        };
+        let Opened { backup, snapshot, buckets, omissions } =
+            slipring_backup::open(&self.place.open(limit)?, &selection, &mut Bar::new()?)?;
+        let saved = |OpenedBucket { id, name, database, policy }| SavedDatabase {
+            database: if is_alone { 0 } else { database },
+            id,
+            name,
+            policy,
+        };
+        note!("slipring: exporting the backup {backup}");
+        let saved: Vec<SavedDatabase> = buckets.into_iter().map(saved).collect();
+        let is_whole = self.output.write_backup(&snapshot, &saved, client.is_json)?;
+        // The output may be the file, so all notes go beside it.
+        for skipped in &omissions.skipped {
+            note!("slipring: left out: {skipped}");
+        }
+        Ok(tell_omissions(client, &Omissions { skipped: Vec::new(), ..omissions })? && is_whole)
     }
 }
 

@@ -1,17 +1,20 @@
 //! Applies the splices of a saved log to saved records.
 //!
-//! A backup reads its records while the log goes on. So a record may already contain a splice, or may already be removed. In the second
-//! case the log also contains the removal, before the first entry that a restore can choose.
+//! A backup or a snapshot reads its records while the log goes on. So a record may already contain a splice, or may already be removed. In the second
+//! case the log also contains the removal, before the first entry at which its state counts.
 
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::splice::{SAVED_FLAG, Splice};
 
-pub(crate) fn is_splice(record: &SavedRecord) -> bool {
+/// Whether a record of a log is only a change to an earlier version.
+#[must_use]
+pub fn is_splice(record: &SavedRecord) -> bool {
     record.writes.iter().any(|write| write.kind & SAVED_FLAG != 0)
 }
 
 /// The record after the next change with its name. It is a splice if the version that this change needs is missing.
-pub(crate) fn apply(record: Option<SavedRecord>, mut change: SavedRecord) -> SavedRecord {
+#[must_use]
+pub fn apply(record: Option<SavedRecord>, mut change: SavedRecord) -> SavedRecord {
     if !is_splice(&change) {
         return change;
     }

@@ -4,6 +4,7 @@ import contextlib
 import json
 import re
 import subprocess
+import urllib.request
 
 import pytest
 import redis
@@ -11,7 +12,7 @@ import redis
 from backups import backup
 from conftest import ROOT, Cluster, Node, free_port, http, slipring, wait_until
 from operated import metric, running
-from test_alerts import History
+from test_alerts import RULES, History
 from test_dashboard import repeated
 
 VALKEY = ROOT / "target" / "tools" / "valkey-9.1" / "bin" / "valkey-server"
@@ -95,6 +96,34 @@ def test_full_database_shows_in_the_status_and_fires_its_alerts(node):
     assert "size limit" not in slipring("status", node=node).stdout
     slipring("bucket", "delete", "db2", "--yes", node=node)
     assert b"db2" not in http(node, "GET", "/metrics")[1]
+
+
+def test_running_prometheus_fires_the_alerts_of_a_full_database(node, tmp_path):
+    settings = {
+        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+        "rule_files": [str(RULES)],
+        "scrape_configs": [{"job_name": "slipring", "static_configs": [{"targets": [node.http]}]}],
+    }
+    (tmp_path / "prometheus.yml").write_text(json.dumps(settings))
+    address = f"127.0.0.1:{free_port()}"
+
+    def firing():
+        with urllib.request.urlopen(f"http://{address}/api/v1/alerts", timeout=10) as reply:
+            alerts = json.load(reply)["data"]["alerts"]
+        labels = [alert["labels"] for alert in alerts if alert["state"] == "firing"]
+        return {one["alertname"] for one in labels if one.get("bucket") == "db2"}
+
+    slipring("bucket", "set", "2", "--set", "max_bytes=1MiB", node=node)
+    client(node, 2).set("large", bytes(MIB * 95 // 100))
+    command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=series"]
+    with subprocess.Popen([*command, f"--web.listen-address={address}"], cwd=tmp_path) as prometheus:
+        try:
+            is_starting = lambda error: isinstance(error, OSError)
+            assert wait_until("it warns", firing, is_passing=is_starting) == {"SlipringBucketNearlyFull"}
+            fill(client(node, 2))
+            wait_until("it reports the rejections", lambda: "SlipringBucketFull" in firing())
+        finally:
+            prometheus.kill()
 
 
 def test_maxmemory_limits_all_databases_together(node):

@@ -4,6 +4,8 @@ Each program in `tests/apps` connects to the port in `APP_PORT`, runs a workload
 
 If `APP_STOP_FILE` is set, the program of a queue instead enqueues jobs until that file exists. It prints the lines
 `acknowledged N` and `done N` for each job, and `stopped 0` after the last acknowledgement. Its workers keep running.
+Sidekiq and BullMQ count from `APP_FIRST_JOB`, which they also print after `stopped`. With `APP_NO_WORKERS`, they only
+enqueue.
 
 If `APP_SENTINELS` lists hosts, the program asks their Sentinels on `APP_PORT` for the master.
 """
@@ -96,6 +98,10 @@ class Program:
 
     def jobs(self, event):
         assert self.process.poll() is None, "the program ended by itself"
+        return self.logged(event)
+
+    def logged(self, event):
+        """The jobs with this event in the log, also after the end of the program."""
         return {int(number) for number in re.findall(rf"(?m)^{event} (\d+)\n", self.log.read_text(errors="replace"))}
 
     def wait_for_progress(self):

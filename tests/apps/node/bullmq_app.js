@@ -6,6 +6,8 @@ const { FlowProducer, Queue, QueueEvents, Worker } = require("bullmq");
 const { PATIENCE_MS, address, range, run, sleep, waitUntil } = require("./workload");
 
 const DELAY_MS = 2000;
+const FIRST_JOB = Number(process.env.APP_FIRST_JOB ?? 0);
+const WORKERS = process.env.APP_NO_WORKERS ? 0 : 2;
 const options = { connection: address };
 const isDelayed = (number) => number % 10 === 1;
 const failsOnce = (number) => number % 10 === 2;
@@ -23,16 +25,17 @@ function enqueue(number) {
   return queue.add("square", { number }, { delay, attempts: 2, backoff: 500, priority: number % 3 });
 }
 
-async function stream(stopFile) {
-  for (let number = 0; !existsSync(stopFile); number++) {
+async function stream(stopFile, workers) {
+  for (let number = FIRST_JOB; !existsSync(stopFile); number++) {
     await enqueue(number).then(
       () => console.log(`acknowledged ${number}`),
       (error) => console.log(`job ${number} has no acknowledgement: ${error}`),
     );
     await sleep(20);
   }
-  console.log("stopped 0");
+  console.log(`stopped ${FIRST_JOB}`);
   await once(process.stdin.resume(), "end");
+  await Promise.all(workers.map((worker) => worker.close()));
 }
 
 async function checkJobs() {
@@ -63,7 +66,7 @@ async function checkFlow() {
 }
 
 run(async () => {
-  const workers = range(2).map(() => new Worker("squares", square, { ...options, concurrency: 2 }));
+  const workers = range(WORKERS).map(() => new Worker("squares", square, { ...options, concurrency: 2 }));
   const errors = [];
   for (const source of [queue, ...workers]) {
     source.on("error", (error) => {
@@ -71,7 +74,7 @@ run(async () => {
       errors.push(error);
     });
   }
-  if (process.env.APP_STOP_FILE) return stream(process.env.APP_STOP_FILE);
+  if (process.env.APP_STOP_FILE) return stream(process.env.APP_STOP_FILE, workers);
   await checkJobs();
   await checkFlow();
   await Promise.all(workers.map((worker) => worker.close()));

@@ -11,6 +11,7 @@ SENTINELS = ENV["APP_SENTINELS"]&.split&.map { |host| { host: host, port: PORT }
 FAILOVER = { url: "redis://mymaster", sentinels: SENTINELS, reconnect_attempts: 5 }.freeze
 ADDRESS = (SENTINELS ? FAILOVER : { url: "redis://127.0.0.1:#{PORT}/0" }).freeze
 JOBS = (0...50).to_a.freeze
+FIRST_JOB = Integer(ENV.fetch("APP_FIRST_JOB", 0))
 DELAY_SECONDS = 2
 PATIENCE_SECONDS = 120
 
@@ -58,7 +59,7 @@ def check(expected, found)
 end
 
 def stream(stop_file)
-  (0..).each do |number|
+  (FIRST_JOB..).each do |number|
     break if File.exist?(stop_file)
 
     begin
@@ -69,7 +70,7 @@ def stream(stop_file)
     end
     sleep 0.02
   end
-  report("stopped", 0)
+  report("stopped", FIRST_JOB)
   $stdin.read
 end
 
@@ -86,7 +87,9 @@ def run
   check(%w[default urgent], Sidekiq::Queue.all.map(&:name))
 end
 
-unless Sidekiq.server?
+if ENV["APP_NO_WORKERS"]
+  stream(ENV.fetch("APP_STOP_FILE"))
+elsif !Sidekiq.server?
   worker = spawn("sidekiq", "--require", File.expand_path(__FILE__), "--queue", "urgent", "--queue", "default")
   begin
     ENV["APP_STOP_FILE"] ? stream(ENV["APP_STOP_FILE"]) : run

@@ -19,7 +19,12 @@ const ARQ_REQUIREMENTS: &str = "tests/apps/python/arq-requirements.txt";
 const SIDEKIQ: [&str; 2] = ["tests/apps/ruby/sidekiq_app.rb", "tests/apps/ruby/sidekiq_bench.rb"];
 const S3_SDKS: &str = "tests/apps/s3";
 /// Pytest does not collect files with these names by itself.
-const TESTS: [&str; 3] = ["tests/e2e/applications.py", "tests/e2e/sentinel_drill.py", "tests/e2e/s3_sdks.py"];
+const TESTS: [&str; 4] = [
+    "tests/e2e/applications.py",
+    "tests/e2e/round_trip_drill.py",
+    "tests/e2e/sentinel_drill.py",
+    "tests/e2e/s3_sdks.py",
+];
 
 /// Installs missing libraries, and runs the tests. `arguments` go to pytest.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {

@@ -38,6 +38,11 @@ impl Client {
         Ok(Self { stream: BufReader::with_capacity(64 * 1024, stream), text: Vec::new() })
     }
 
+    /// The address of the server.
+    pub(crate) fn address(&self) -> Result<SocketAddr> {
+        Ok(self.stream.get_ref().peer_addr()?)
+    }
+
     /// The last reply, or its last element.
     pub(crate) fn last_text(&self) -> &[u8] {
         &self.text

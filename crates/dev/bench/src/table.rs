@@ -13,9 +13,9 @@ use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
-    applications, archive, blobs, bounds, distant_backups, embedded, footprint, growth, hit_rates, idle,
-    instructions, lag, large_keys, moving, plain, purge, queues, repair, rewind, scale_out, sweep, transfer,
-    zones,
+    applications, archive, blobs, bounds, distant_backups, embedded, export, footprint, growth, hit_rates,
+    idle, instructions, lag, large_keys, moving, plain, purge, queues, repair, rewind, scale_out, sweep,
+    transfer, zones,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -498,6 +498,17 @@ fn maintenance(table: &mut Table) {
         );
         let group = Group::new("rewind", STRONG_3).keys(keys).long();
         table.add(group, name, "a rewind of a strong bucket, while a client writes", rewind::measure);
+        let group = Group::new("live-export", STRONG).keys(keys).long().seconds(30);
+        table.add(
+            group,
+            name,
+            "an export into Valkey under 20,000 mixed writes/s, and the switch",
+            export::live,
+        );
+    }
+    for (name, setup) in [("strong", STRONG), ("strong3", STRONG_3)] {
+        let group = Group::new("snapshot", setup).keys(MILLION).long();
+        table.add(group, name, "the CPU of export and redis-cli --rdb, beside a backup", export::snapshots);
     }
     let group = Group::new("moving", QUORUM_3).keys(MILLION).long();
     table.add(group, "quorum3", "a join, and the latency during a drain and a repair", moving::measure);

@@ -2,6 +2,7 @@
 //!
 //! Writers send new keys to the first cluster at a steady rate. One more connection writes markers there. A reader in each other
 //! cluster asks for each marker until it finds it, so a figure includes the time of one read and up to one pause.
+//! The lag of a live export is measured in the same way.
 
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread::{scope, sleep};
@@ -15,14 +16,14 @@ use crate::figures::Figures;
 use crate::load::Done;
 use crate::measure::join;
 use crate::nodes::{Node, buckets};
-use crate::processes::wait_until;
+use crate::processes::{Processes, wait_until};
 use crate::regions::Region;
 use crate::setup::Size;
 use crate::system::Server;
 
 const BUCKET: &str = "everywhere";
 /// The connections of the load, the interval between two batches of each, and the largest batch of a late writer.
-const WRITERS: u32 = 6;
+pub(super) const WRITERS: u32 = 6;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const BATCH_COMMANDS_MAX: u32 = 500;
 const MARKER_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,18 +36,35 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A key, and the time of its acknowledgement.
 type Marker = (String, Instant);
 
+/// The connections of one measurement.
+pub(super) struct Connections {
+    /// One for each of [`WRITERS`].
+    pub(super) writers: Vec<Pipeline>,
+    pub(super) markers: Pipeline,
+    /// One for each place where the markers must arrive.
+    pub(super) readers: Vec<Pipeline>,
+}
+
 pub(crate) fn measure(server: &mut Server, writes_per_second: u32, size: Size) -> Result<Figures> {
     let processes = &server.processes;
     let (home, others) = server.regions.split_first().context("a federation has clusters")?;
     home.command(&["bucket", "create", BUCKET, "--set", "scope=global", "--set", "durability=buffered"])?;
-    let (mut markers, readers) = connect_when_linked(home, others)?;
+    let (markers, readers) = connect_when_linked(home, others)?;
     let writers =
         home.nodes.iter().cycle().take(WRITERS as usize).map(connect).collect::<Result<Vec<_>>>()?;
     processes.wait_until_quiet()?;
+    let schedule = Schedule::from_now(size.time, writes_per_second, &set);
+    under_load(processes, Connections { writers, markers, readers }, &schedule)
+}
 
+/// Sends the load. Returns when each marker has arrived, or was given up.
+pub(super) fn under_load(
+    processes: &Processes,
+    connections: Connections,
+    schedule: &Schedule<'_>,
+) -> Result<Figures> {
+    let Connections { writers, mut markers, readers } = connections;
     let cpu_before = processes.cpu_seconds()?;
-    let began = Instant::now();
-    let schedule = &Schedule { began, time: size.time, writes_per_second };
     scope(|scope| {
         let spawn_reader = |reader| {
             let (sender, receiver) = mpsc::channel();
@@ -58,7 +76,7 @@ pub(crate) fn measure(server: &mut Server, writes_per_second: u32, size: Size) -
         let marking = scope.spawn(move || schedule.write_markers(&mut markers, &senders));
         let mut done = Done::default();
         writers.into_iter().try_for_each(|writer| join(writer).map(|own| done.add(own)))?;
-        done.seconds = began.elapsed().as_secs_f64();
+        done.seconds = schedule.began.elapsed().as_secs_f64();
         let cores = (processes.cpu_seconds()? - cpu_before) / done.seconds;
         for reader in readers {
             done.add(Done { latencies: join(reader)?, ..Done::default() });
@@ -101,14 +119,24 @@ fn connect(node: &Node) -> Result<Pipeline> {
     Ok(Pipeline::new(node, number()?))
 }
 
-/// The times at which writes are due.
-struct Schedule {
+/// The writes of a load, and the times at which they are due.
+pub(super) struct Schedule<'c> {
     began: Instant,
     time: Duration,
     writes_per_second: u32,
+    /// Returns the write with a number.
+    command: &'c (dyn Fn(u32) -> String + Sync),
 }
 
-impl Schedule {
+impl<'c> Schedule<'c> {
+    pub(super) fn from_now(
+        time: Duration,
+        writes_per_second: u32,
+        command: &'c (dyn Fn(u32) -> String + Sync),
+    ) -> Self {
+        Self { began: Instant::now(), time, writes_per_second, command }
+    }
+
     /// Sends the share of one writer. A late writer sends larger batches until it has caught up.
     fn write(&self, index: u32, mut pipeline: Pipeline) -> Result<Done> {
         let (mut sent, mut next) = (0, self.began + WRITE_INTERVAL * index / WRITERS);
@@ -118,7 +146,7 @@ impl Schedule {
             let due =
                 self.began.elapsed().as_secs_f64() * f64::from(self.writes_per_second) / f64::from(WRITERS);
             let end = (due as u32).min(sent + BATCH_COMMANDS_MAX);
-            pipeline.run((sent..end).map(|own| set(own * WRITERS + index)))?;
+            pipeline.run((sent..end).map(|own| (self.command)(own * WRITERS + index)))?;
             sent = end;
         }
         Ok(Done { operations: sent as usize, errors: pipeline.repeats, ..Done::default() })

@@ -31,7 +31,12 @@ pub(crate) struct Pipeline {
 impl Pipeline {
     /// Connects with the first batch. `bucket` is the argument of `SELECT`.
     pub(crate) fn new(node: &Node, bucket: u64) -> Self {
-        Self { address: node.redis, bucket, client: None, repeats: 0 }
+        Self::to(node.redis, bucket)
+    }
+
+    /// As [`Self::new`], for any server that speaks RESP.
+    pub(crate) fn to(address: SocketAddr, bucket: u64) -> Self {
+        Self { address, bucket, client: None, repeats: 0 }
     }
 
     /// Runs commands until all succeed in one attempt. Returns whether each reply has a value.

@@ -9,6 +9,7 @@ mod admin;
 mod backup;
 mod clock;
 mod coordinated;
+mod deadlines;
 mod driver;
 mod fill;
 mod forward;
@@ -48,6 +49,7 @@ mod watch;
 mod watch_index;
 
 pub use backup::ShardBackup;
+pub use deadlines::Deadlines;
 pub use holds::{Backlog, LogHold, LogReader};
 pub use shards::Shards;
 pub use split_cost::HeldSplit;

@@ -3,14 +3,14 @@
 //! A field has no record of its own, so the expiry times of records do not show it. The leader notes the earliest time of each hash
 //! instead: from the commands that set one, and from a search through the headers when it begins to lead.
 //!
-//! Invariant: after that search, each hash with a field that expires before `known_before` is noted with that time or an earlier one.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Invariant: after that search, each hash with a field that expires is noted with that time or an earlier one, or was dropped for a later search.
 
 use bytes::Bytes;
 use slipring_model::{Error, Position, record_name};
 use slipring_replica::Proposal;
 use slipring_service::Kind;
+
+use crate::deadlines::Deadlines;
 
 /// The most hashes that the leader of a shard notes. A later search finds the others.
 const HASHES_MAX: usize = if cfg!(test) { 64 } else { 16 * 1024 };
@@ -21,12 +21,7 @@ const CHANGED_BYTES_MAX: usize = 1024 * 1024;
 const RETRY_MS: u64 = 100;
 
 /// The hashes of a shard that have expiring fields.
-pub(super) struct FieldExpiries {
-    times: BTreeMap<Bytes, u64>,
-    soonest: BTreeSet<(u64, Bytes)>,
-    /// The earliest time that it has dropped for lack of room.
-    known_before: u64,
-}
+pub(super) struct FieldExpiries(Deadlines);
 
 /// The expired fields of a hash, after an attempt to remove them.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,26 +34,14 @@ pub(super) enum ExpiredFields {
 
 impl Default for FieldExpiries {
     fn default() -> Self {
-        Self { times: BTreeMap::new(), soonest: BTreeSet::new(), known_before: u64::MAX }
+        Self(Deadlines::new(HASHES_MAX, usize::MAX))
     }
 }
 
 impl FieldExpiries {
     /// Notes a time from which the hash with this header may have an expired field.
     pub(super) fn note(&mut self, name: &Bytes, at_ms: u64) {
-        if self.times.get(name).is_some_and(|noted_ms| *noted_ms <= at_ms) {
-            return;
-        }
-        if let Some(noted_ms) = self.times.insert(name.clone(), at_ms) {
-            self.soonest.remove(&(noted_ms, name.clone()));
-        }
-        self.soonest.insert((at_ms, name.clone()));
-        if self.soonest.len() > HASHES_MAX
-            && let Some((dropped_ms, dropped)) = self.soonest.pop_last()
-        {
-            self.times.remove(&dropped);
-            self.known_before = self.known_before.min(dropped_ms);
-        }
+        self.0.note(name, at_ms);
     }
 
     /// Notes the true time of a hash, if it has one.
@@ -81,21 +64,17 @@ impl FieldExpiries {
 
     /// There is no work before this Unix millisecond.
     pub(super) fn next_due_ms(&self) -> u64 {
-        self.soonest.first().map_or(u64::MAX, |(at_ms, _)| *at_ms).min(self.known_before)
+        self.0.next_due_ms()
     }
 
     /// Whether a noted hash is due.
     pub(super) fn is_behind(&self, expired_ms: u64) -> bool {
-        self.soonest.first().is_some_and(|(at_ms, _)| *at_ms <= expired_ms)
+        self.0.is_behind(expired_ms)
     }
 
     /// Whether a dropped hash may be due. The caller must then search all headers.
     pub(super) fn take_need_for_search(&mut self, expired_ms: u64) -> bool {
-        let is_needed = self.known_before <= expired_ms && !self.is_behind(expired_ms);
-        if is_needed {
-            self.known_before = u64::MAX;
-        }
-        is_needed
+        !self.is_behind(expired_ms) && self.0.take_need_for_search(expired_ms)
     }
 
     /// Removes expired fields from the first hashes that are due at `expired_ms`.
@@ -104,11 +83,10 @@ impl FieldExpiries {
     /// A record is damaged, or the disk is full.
     pub(super) fn expire_due(&mut self, proposal: &mut Proposal<'_>, expired_ms: u64) -> Result<(), Error> {
         for _ in 0..OPENED_MAX {
-            if !self.is_behind(expired_ms) || proposal.sizes().0 >= CHANGED_BYTES_MAX {
+            if proposal.sizes().0 >= CHANGED_BYTES_MAX {
                 break;
             }
-            let Some((_, name)) = self.soonest.pop_first() else { break };
-            self.times.remove(&name);
+            let Some(name) = self.0.take_due(expired_ms) else { break };
             if !proposal.is_locked(Position::of(&name)) {
                 expire(proposal, &name).inspect_err(|_| self.note(&name, proposal.now_ms() + RETRY_MS))?;
             }

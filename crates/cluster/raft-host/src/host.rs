@@ -10,6 +10,7 @@ use slipring_requests::{LocalNode, Requests};
 use slipring_wire::{Reply, Request, Unanswered};
 
 use crate::generations::Generations;
+use crate::lead_observer::ObserveLead;
 use crate::message::{Body, ShardId, encode};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
@@ -20,6 +21,8 @@ pub(crate) struct ShardHost {
     pub(crate) local: LocalNode,
     /// Set before the first shard exists. The requests are created after the repair, which needs the shards.
     pub(crate) requests: OnceLock<Arc<Requests>>,
+    /// Set before the first shard exists, if a service has alarms.
+    pub(crate) observe_lead: OnceLock<ObserveLead>,
     pub(crate) metrics: Metrics,
     pub(crate) generations: Generations,
     /// The entries that the logs of one bucket keep.

@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use crate::generations::{Generations, Stage};
 use crate::host::ShardHost;
 use crate::job::Task;
+use crate::lead_observer::ObserveLead;
 use crate::message::{Body, ShardId};
 use crate::metrics::Metrics;
 use crate::node_heartbeats::{self};
@@ -81,6 +82,7 @@ impl Shards {
             sizes: ShardSizes::default(),
             is_stopping: AtomicBool::new(false),
             requests: OnceLock::new(),
+            observe_lead: OnceLock::new(),
             local,
         });
         Ok(Arc::new(Self {
@@ -92,6 +94,11 @@ impl Shards {
             splitting: Mutex::default(),
             has_any: Notify::new(),
         }))
+    }
+
+    /// Calls `observe` whenever this node begins to lead a shard. Call it once, before [`Self::start`].
+    pub fn observe_leads(&self, observe: ObserveLead) {
+        self.host.observe_lead.get_or_init(|| observe);
     }
 
     /// Starts the workers, and takes the requests for strong buckets from now on.

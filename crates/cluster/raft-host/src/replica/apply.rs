@@ -155,6 +155,9 @@ impl Replica {
         if let Some((leader, sequel)) = self.leader.as_mut().zip(sequel) {
             leader.follow_commit(ctx, sequel);
         }
+        if let Some(observer) = self.leader.as_ref().and_then(|leader| leader.observer.as_ref()) {
+            observer.applied(changes);
+        }
         if let Some(names) = detached {
             self.detached = names;
         }

@@ -28,6 +28,7 @@ use super::upkeep::Upkeep;
 use super::watched_keys::RecentDeletions;
 use super::{Replica, ReplicaContext};
 use crate::job::Answers;
+use crate::lead_observer::LeadObserver;
 use crate::message::{Body, Sum};
 use crate::queues::{Alarm, LeaderId, Proof};
 use crate::waiters::Waiters;
@@ -48,6 +49,7 @@ pub(super) struct Leader {
     /// Whether the last sum has reached the end of the shard, and no entry has followed it.
     pub(super) has_compared_all: bool,
     pub(super) waiters: Waiters,
+    pub(super) observer: Option<Box<dyn LeadObserver>>,
     /// The ticks since the last sum.
     ticks: u32,
 }
@@ -124,6 +126,7 @@ impl Replica {
             compared: *ctx.range().start(),
             has_compared_all: false,
             waiters: Waiters::new(shard.host.requests().clients.budget.waiters().clone()),
+            observer: shard.host.observe_lead.get().and_then(|observe| observe(ctx.bucket.id, ctx.range())),
             ticks: 0,
         });
         let commit = self.raft.commit();

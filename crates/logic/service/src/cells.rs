@@ -7,7 +7,7 @@ mod platform;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::{Actor, Dot, VersionVector};
+use slipring_model::{Actor, Dot, Error, VersionVector, record_name};
 
 use crate::IntoBytes;
 use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind};
@@ -95,6 +95,8 @@ struct Beside<'c> {
     has_written: bool,
     writes_queue: bool,
     writes_lock: bool,
+    /// The name of the header, if the service has alarms.
+    name: Option<Bytes>,
     others: Others<'c>,
     /// The names of those whose slot a rule decides, by the names that they would have without it.
     moved_names: BTreeMap<Bytes, Bytes>,
@@ -439,6 +441,27 @@ impl<'c> Cells<'c> {
             Some(_) => self.clear(),
             None => self.delete(Change::Remove { seen: None }),
         }
+    }
+
+    /// Deletes the value. A key that may have cells stays, with an empty header.
+    pub(crate) fn remove_value(&mut self, expires_at: Option<u64>) {
+        if self.may_have_cells() || self.beside.as_ref().is_some_and(|beside| beside.has_written) {
+            self.put(Bytes::new(), expires_at);
+        } else {
+            self.remove();
+        }
+    }
+
+    /// Ends the request without any effect. Its caller gets this error in place of a response, over HTTP and gRPC with the status
+    /// of its kind. Like a panic it unwinds, but it logs nothing.
+    pub fn reject(&self, error: Error) -> ! {
+        std::panic::resume_unwind(Box::new(error))
+    }
+
+    /// The key of the request, if its service has alarms.
+    pub(crate) fn key(&self) -> Option<Bytes> {
+        let name = self.beside.as_ref()?.name.as_ref()?;
+        Some(Bytes::copy_from_slice(&record_name::key_of(name)))
     }
 
     fn may_be_renewed(&self) -> bool {

@@ -11,7 +11,7 @@ use slipring_model::limits::SUBKEY_BYTES_MAX;
 use slipring_model::{BucketPolicy, Error};
 
 use crate::order::{Rules, Search};
-use crate::{BuiltIn, Cells, KeyEvent, Lookup, Query, RedisCommand, codec};
+use crate::{BuiltIn, Cells, Envelope, KeyEvent, Lookup, Query, RedisCommand, codec};
 
 /// How a request uses the cell of its key; it decides which messages the request costs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +115,12 @@ pub trait Service: Send + Sync + 'static {
     /// Whether the service combines concurrent values itself, with [`Cells::siblings`]. None of them goes to the conflict journal then.
     const READS_SIBLINGS: bool = false;
 
+    /// Whether the value of each key is an [`Envelope`], with an alarm and an outbox beside the state.
+    ///
+    /// The service needs a [`BUCKET`](Self::BUCKET) and [`Consistency::Linearizable`]. That bucket splits by itself. Alarms and
+    /// outboxes rest in any other bucket, such as a restored copy.
+    const HAS_ALARMS: bool = false;
+
     /// Reserved for the services of Slipring itself. Its type is not exported.
     const BUILT_IN: BuiltIn<Self::Request, Self::Response> = BuiltIn::NONE;
 
@@ -148,6 +154,18 @@ pub trait Service: Send + Sync + 'static {
 
     /// Answers a request, changing the cell through `cells`.
     fn execute(&self, context: &Context, request: Self::Request, cells: &mut Cells<'_>) -> Self::Response;
+
+    /// Runs when the alarm of a key is due, as a write on the leader of its shard. The alarm is already removed from `envelope`,
+    /// which the node stores afterwards.
+    ///
+    /// It is deterministic like `execute`. It may run several times for one alarm, but only one run takes effect.
+    ///
+    /// # Errors
+    /// After an error or a panic, the key is unchanged, and the alarm runs again after a backoff.
+    fn wake(&self, context: &Context, envelope: &mut Envelope<'_>) -> Result<(), Error> {
+        let _ = (context, envelope);
+        Ok(())
+    }
 
     /// Merges two values that different replicas wrote to one cell at the same time. Without this rule, the latest is the
     /// value of the cell.

@@ -68,6 +68,9 @@ impl CellRunner<'_> {
         }
         let execute = || {
             cells.follow(service);
+            if const { S::HAS_ALARMS } {
+                cells.set_name(name);
+            }
             let access = match service.access(request) {
                 Access::BlindWrite if S::BUILT_IN.reads_in_blind_writes => Access::ReadModifyWrite,
                 access => access,

@@ -61,6 +61,11 @@ impl<'c> Cells<'c> {
         self.rules = Some(rules);
     }
 
+    /// Notes the name of the header, for [`Envelope::key`](crate::Envelope::key).
+    pub fn set_name(&mut self, name: &Bytes) {
+        self.beside.get_or_insert_default().name = Some(name.clone());
+    }
+
     /// See [`Cell::has_only_losers`].
     #[must_use]
     pub fn has_only_losers(&self) -> bool {

@@ -10,6 +10,7 @@
 mod added_metrics;
 mod administrator;
 mod adopt;
+mod alarms;
 mod application;
 mod applications;
 pub mod backup_schedule;

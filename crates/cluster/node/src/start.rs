@@ -425,6 +425,7 @@ fn start_workers(
     let (local, settings) = (&running.local, &running.settings);
     let (peering, tasks) = (|| Arc::clone(&local.peering), &local.peering.tasks);
     running.requests.start(Duration::from_millis(settings.sync_interval_ms));
+    running.services.alarms.start(Node::new(Arc::clone(running)));
     running.shards.start(&running.requests);
     tasks.run("layout", Arc::clone(running).run_follower());
     tasks.run("demand for events", Arc::clone(&running.channels).run());

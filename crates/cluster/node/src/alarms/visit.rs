@@ -1,0 +1,149 @@
+//! One visit to a key: its alarm, its publications, and the delivery of its messages.
+//!
+//! Invariant: an effect leaves the node only after the write that has caused it is committed. A publication is removed before it is
+//! sent, and a message afterwards, because its queue recognizes a repetition by the id.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use prometheus_client::metrics::counter::Counter;
+use slipring_model::{BucketId, Error, ErrorKind, planted};
+use slipring_queue::limits::{ATTEMPTS_DEFAULT, BATCH_MAX, BODY_BYTES_MAX};
+use slipring_queue::{Outgoing, QUEUES, Queues, Request, Response};
+use slipring_requests::CallOptions;
+use slipring_service::Envelope;
+use slipring_service::envelope::waking::{Collected, WakeOutcome};
+use slipring_service::envelope::{Enqueued, Publication};
+use slipring_tasks::warn_limited;
+use slipring_wire::{Topic, TopicKind};
+
+use super::AlarmService;
+use crate::node::Node;
+
+// A message that its queue rejects for good would block those behind it.
+const _: () = assert!(Envelope::MESSAGE_BYTES_MAX <= BODY_BYTES_MAX);
+
+pub(super) struct Metrics {
+    alarms: Counter,
+    alarm_backoffs: Counter,
+    messages: Counter,
+    message_backoffs: Counter,
+}
+
+impl Metrics {
+    pub(super) fn of(node: &Node) -> Self {
+        Self {
+            alarms: node.metric("alarms", "Alarms that have taken effect"),
+            alarm_backoffs: node.metric(
+                "alarm_backoffs",
+                "Alarms that were put off, because wake failed or set itself for now",
+            ),
+            messages: node.metric("outbox_messages", "Messages that went from an outbox into a queue"),
+            message_backoffs: node.metric("outbox_backoffs", "Deliveries to a queue that were put off"),
+        }
+    }
+}
+
+/// The result of an attempt to deliver an outbox.
+#[derive(Default)]
+pub(super) struct Delivery {
+    /// The ids of the messages that their queues have.
+    pub(super) delivered: BTreeSet<String>,
+    pub(super) has_failed: bool,
+}
+
+pub(super) struct Visit<'v> {
+    pub(super) node: &'v Node,
+    pub(super) metrics: &'v Metrics,
+    pub(super) service: &'static dyn AlarmService,
+    pub(super) bucket: BucketId,
+    pub(super) key: Bytes,
+}
+
+impl Visit<'_> {
+    /// Returns the result of its last write.
+    pub(super) async fn run(self) -> Result<Collected, Error> {
+        let mut collected = self.service.collect(self.node, self.bucket, self.key.clone()).await?;
+        if let Some(outcome) = &collected.wake {
+            self.report(outcome);
+        }
+        for Publication { channel, message } in take(&mut collected.publications) {
+            let topic = Topic { kind: TopicKind::Channel, name: channel };
+            // The envelope has checked the limits, and the message is on its way without a wait for the number of receivers.
+            drop(self.node.channels().publish(topic, message));
+        }
+        if collected.messages.is_empty() {
+            return Ok(collected);
+        }
+        let delivery = self.deliver(collected.messages).await;
+        self.service.confirm(self.node, self.bucket, self.key, delivery).await
+    }
+
+    fn report(&self, outcome: &WakeOutcome) {
+        let bucket = self.service.own_bucket();
+        match outcome {
+            WakeOutcome::Done => _ = self.metrics.alarms.inc(),
+            WakeOutcome::Repeats(backoff) => {
+                self.metrics.alarms.inc();
+                self.metrics.alarm_backoffs.inc();
+                warn_limited!(bucket, key = ?self.key, ?backoff, "`wake` has set an alarm that is due at once; choose a later time");
+            }
+            WakeOutcome::Failed(error, backoff) => {
+                self.metrics.alarm_backoffs.inc();
+                warn_limited!(bucket, key = ?self.key, ?backoff, %error, "an alarm has failed without effect, and runs again");
+            }
+        }
+    }
+
+    async fn deliver(&self, messages: Vec<Enqueued>) -> Delivery {
+        let mut by_queue = BTreeMap::<Bytes, Vec<Outgoing>>::new();
+        for Enqueued { id, queue, body } in messages {
+            // Planted bug: a queue forgets the id of a message at its acknowledgement, and so accepts a repetition.
+            let keeps_id = !planted("ForgetMessageId");
+            let message = Outgoing { id, keeps_id, body, delay_ms: 0, attempts: ATTEMPTS_DEFAULT };
+            by_queue.entry(queue).or_default().push(message);
+        }
+        let mut delivery = Delivery::default();
+        let sends = by_queue.iter().map(|(queue, messages)| self.send_all(queue, messages));
+        for (messages, count) in by_queue.values().zip(join_all(sends).await) {
+            delivery.delivered.extend(messages.iter().take(count).map(|message| message.id.clone()));
+            delivery.has_failed |= count < messages.len();
+        }
+        delivery
+    }
+
+    /// Returns the number of the first messages that the queue has. It stops at a failure, so that they keep their order.
+    async fn send_all(&self, queue: &Bytes, messages: &[Outgoing]) -> usize {
+        let mut count = 0;
+        for batch in messages.chunks(BATCH_MAX) {
+            if let Err(error) = self.send(queue, batch).await {
+                self.metrics.message_backoffs.inc();
+                let bucket = self.service.own_bucket();
+                warn_limited!(bucket, key = ?self.key, ?queue, %error, "messages stay in their outbox; the node tries again");
+                break;
+            }
+            count += batch.len();
+        }
+        count
+    }
+
+    async fn send(&self, queue: &Bytes, batch: &[Outgoing]) -> Result<(), Error> {
+        let bucket = self.node.own_bucket::<Queues>().await?;
+        let request = Request::Send(batch.to_vec());
+        match self.node.call_shared(&QUEUES, bucket, queue.clone(), request, CallOptions::default()).await? {
+            Response::Sent(duplicates) => {
+                self.metrics
+                    .messages
+                    .inc_by(duplicates.iter().filter(|is_duplicate| !**is_duplicate).count() as u64);
+                Ok(())
+            }
+            Response::Refused(refusal) => Err(refusal.into()),
+            _ => Err(Error::new(
+                ErrorKind::Internal,
+                "a queue gave a response of the wrong kind; please report this bug",
+            )),
+        }
+    }
+}

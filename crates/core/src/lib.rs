@@ -23,6 +23,7 @@
 //! | [`Builder`] | configures a node: its cluster, ports, TLS and services |
 //! | [`Node`] | a running node: buckets, locks, queues, metrics and its stop |
 //! | [`Bucket`] | reads and writes the keys of one bucket |
+//! | [`Entity`](entity::Entity) | typed state for each key, with an alarm and an outbox |
 //! | [`Service`](service::Service) | a data type of your own, which Slipring replicates |
 //! | [`Error`] | the failure of a request; its [`kind`](ErrorKind) tells whether to retry |
 //!
@@ -70,6 +71,7 @@ mod builder;
 mod certificate;
 #[cfg(feature = "redis")]
 pub mod collections;
+pub mod entity;
 mod error;
 pub mod events;
 mod handles;
@@ -140,8 +142,8 @@ pub mod policy {
 /// Data types of your own: a [`Service`](service::Service), and the types of its methods.
 pub mod service {
     pub use slipring_service::{
-        Access, Cells, Consistency, Context, Cursor, EventClass, Footprint, KeyEvent, Lookup, Query,
-        RedisCall, RedisCommand, RedisReply, RedisRequest, Search, Service, Value, redis_flags,
+        Access, Cells, Consistency, Context, Cursor, Envelope, EventClass, Footprint, KeyEvent, Lookup,
+        Query, RedisCall, RedisCommand, RedisReply, RedisRequest, Search, Service, Value, redis_flags,
     };
 }
 
@@ -167,5 +169,6 @@ pub mod prelude {
         Search, Service, Value, redis_flags,
     };
 
+    pub use crate::entity::{Entity, EntityContext};
     pub use crate::{Bucket, Builder, Node};
 }

@@ -23,6 +23,7 @@
 //! | [`Builder`] | configures a node: its cluster, ports, TLS and services |
 //! | [`Node`] | a running node: buckets, locks, queues, metrics and its stop |
 //! | [`Bucket`] | reads and writes the keys of one bucket |
+//! | [`Entity`](entity::Entity) | typed state for each key, with an alarm and an outbox |
 //! | [`Service`](service::Service) | a data type of your own, which Slipring replicates |
 //! | [`Error`] | the failure of a request; its [`kind`](ErrorKind) tells whether to retry |
 //!
@@ -45,8 +46,8 @@ pub use slipring_core::{
     Addresses, Bucket, BucketPolicy, BucketSpec, BucketWatch, Builder, CallOptions, Changed, ClusterStatus,
     DatabaseNumber, Error, ErrorKind, Federation, FederationStatus, Holding, IntoBytes, Lag, LimitDecision,
     Lock, Message, Nearest, NewMessage, Node, Queue, QueueStats, RateLimiter, Receipt, RemoteBucket, Sent,
-    StartError, TestCluster, Transaction, Watch, WatchCursor, Watched, blobs, collections, discovery, events,
-    logs, names, policy, prelude, scans, service, transport, txn,
+    StartError, TestCluster, Transaction, Watch, WatchCursor, Watched, blobs, collections, discovery, entity,
+    events, logs, names, policy, prelude, scans, service, transport, txn,
 };
 
 /// Runs the command line of `slipring` in this process, and returns its exit code. `program` adds your services to the node.

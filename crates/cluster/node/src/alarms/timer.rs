@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use slipring_model::{Backoff, BucketId, Error, Position, limits, record_name};
+use slipring_model::{BucketId, Error, Position, limits, record_name};
 use slipring_requests::ShardLeaders;
 use slipring_ring::{GROWTH_LEVEL, Layout};
 use slipring_service::envelope::waking::Collected;
@@ -33,7 +33,8 @@ const SLEEP_MS_MAX: u64 = 1_000;
 /// The time after which a failed search or change of the layout is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 /// The delay for a key whose visit has failed. It grows while all visits fail, as on a full disk.
-const AFTER_FAILED_VISIT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+const VISIT_DELAY_MS_MIN: u64 = 100;
+const VISIT_DELAY_MS_MAX: u64 = 10_000;
 
 pub(super) struct Timer {
     pub(super) service: &'static dyn AlarmService,
@@ -76,7 +77,7 @@ impl Timer {
         let visits_max = (VISITS_MAX / usize::from(self.shards)).max(SHARD_VISITS_MIN);
         let mut visits = FuturesUnordered::new();
         let mut epochs = node.running.local.routing.epochs();
-        let mut backoff = AFTER_FAILED_VISIT;
+        let mut failing_since_ms = None;
         let mut was_enabled = false;
         loop {
             let is_enabled = self.is_enabled(&node.layout());
@@ -110,7 +111,7 @@ impl Timer {
             tokio::select! {
                 biased;
                 Some((name, result)) = visits.next() => {
-                    let visited = self.judge(node, result, &mut backoff);
+                    let visited = self.judge(node, result, &mut failing_since_ms);
                     self.schedule.state.lock().end_visit(&name, visited);
                     // Visits that fail at once would otherwise keep the thread.
                     tokio::task::coop::consume_budget().await;
@@ -128,19 +129,32 @@ impl Timer {
         (name, visit.run().await)
     }
 
-    fn judge(&self, node: &Node, result: Result<Collected, Error>, backoff: &mut Backoff) -> Visited {
+    /// `failing_since_ms` is the time from which all visits have failed.
+    fn judge(
+        &self,
+        node: &Node,
+        result: Result<Collected, Error>,
+        failing_since_ms: &mut Option<u64>,
+    ) -> Visited {
         let now_ms = self.now_ms(node);
         match result {
             Ok(collected) => {
-                backoff.reset();
-                // The clock of the shard may be behind this reading of it. The key then waits for the difference.
-                let ahead_ms = now_ms.saturating_sub(collected.now_ms).min(SLEEP_MS_MAX);
-                Visited::Done { due_ms: collected.due_ms.map(|due_ms| due_ms.saturating_add(ahead_ms)) }
+                *failing_since_ms = None;
+                // The shard's clock may be behind this reading of it. The key then waits for what was missing on that clock.
+                let earliest_ms =
+                    |due_ms: u64| now_ms + due_ms.saturating_sub(collected.now_ms).min(SLEEP_MS_MAX);
+                let due_ms =
+                    collected.due_ms.map(|due_ms| if due_ms > now_ms { due_ms } else { earliest_ms(due_ms) });
+                Visited::Done { due_ms }
             }
             Err(error) => {
                 let bucket = self.service.own_bucket();
                 warn_limited!(bucket, %error, "the alarm or the outbox of a key has to wait; the node tries again");
-                Visited::Failed { retry_ms: now_ms + backoff.next_delay().as_millis() as u64 }
+                // Many visits fail together, so the delay doubles with the time, and not with their number.
+                let failing_ms = now_ms.saturating_sub(*failing_since_ms.get_or_insert(now_ms));
+                Visited::Failed {
+                    retry_ms: now_ms + failing_ms.clamp(VISIT_DELAY_MS_MIN, VISIT_DELAY_MS_MAX),
+                }
             }
         }
     }

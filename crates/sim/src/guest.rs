@@ -15,7 +15,7 @@ use crate::workload::Workload;
 pub(crate) const BUCKET: BucketId = BucketId(2);
 /// The part of a disk with the logs and votes of that bucket, if it is strong.
 pub(crate) const LOG_BUCKET: BucketId = BucketId(0x8000_0000 | BUCKET.0);
-/// The name of a guest's bucket.
+/// The usual name of a guest's bucket.
 pub(crate) const BUCKET_NAME: &str = "guest";
 
 /// One client of a guest, on the host of its node.
@@ -41,6 +41,11 @@ pub(crate) trait Guest: Send + Sync {
 
     /// The policy of the guest's bucket.
     fn policy(&self) -> BucketPolicy;
+
+    /// The name of the guest's bucket. Alarms run only in the own bucket of their service.
+    fn bucket_name(&self) -> &'static str {
+        BUCKET_NAME
+    }
 
     /// Sends requests as one client until the guest is closed.
     fn work(self: Arc<Self>, client: GuestClient) -> BoxFuture<'static, ()>;

@@ -9,7 +9,7 @@ use crate::limits::periods;
 use crate::report::Report;
 use crate::run::{Options, run_with};
 use crate::strong::run_strong;
-use crate::{channels, collections, fields, limits, logs, merging, pairs};
+use crate::{alarms, channels, collections, fields, limits, logs, merging, pairs};
 
 /// A mutant, and the seeds that must catch it.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 99] = [
+pub const HUNTS: [Hunt; 102] = [
     hunt(Bug("AckBeforeStored"), 10, None).caught_at(1),
     hunt(Bug("AckBeforeSync"), 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Bug("CountHintAsAck"), 20, Some(include_str!("../plans/isolations.json"))).caught_at(8),
@@ -144,6 +144,9 @@ pub const HUNTS: [Hunt; 99] = [
     hunt(Bug("ActorWithoutCluster"), 3, None).between(global::run),
     hunt(Bug("PurgeWithoutClusters"), 3, None).between(global::run_long_cut),
     hunt(Bug("SkipClusterExchange"), 3, None).between(global::run),
+    hunt(Bug("KeepAlarm"), 3, None).between(alarms::run_mutant),
+    hunt(Bug("ForgetBeforeDelivery"), 10, None).between(alarms::run_mutant),
+    hunt(Bug("ForgetMessageId"), 20, None).between(alarms::run_mutant),
     hunt(Bug("AckShardBeforeSync"), 20, None).between(crate::blobs::run),
     hunt(Bug("CollectOpenUpload"), 1, None).between(crate::blobs::run),
     hunt(Bug("UseUncheckedPiece"), 10, None).between(crate::blobs::run),

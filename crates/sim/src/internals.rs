@@ -18,6 +18,10 @@ pub use crate::strong::{run_all_strong, run_strong};
 pub use crate::violation::Violation;
 pub use slipring_model::Bug;
 
+pub mod alarms {
+    pub use crate::alarms::*;
+}
+
 pub mod availability {
     pub use crate::availability::*;
 }

@@ -22,6 +22,7 @@ compile_error!(
      [build]\nrustflags = [\"--cfg\", \"tokio_unstable\"]\n"
 );
 
+mod alarms;
 mod availability;
 mod blobs;
 mod channels;

@@ -56,6 +56,7 @@ impl World {
         let view = |shard| View::of(node.id(), &shard, count.unwrap_or(1));
         node.shards()
             .into_iter()
+            .filter(|shard| shard.bucket == BUCKET.0)
             .try_for_each(|shard| self.shard_views.note(number, view(shard), &self.journal))
     }
 

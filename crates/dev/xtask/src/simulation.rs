@@ -34,6 +34,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "one-client", flags: &["--one-client", "--allow-late-merges"], usual_seeds: 0, seeds: 500, seeds_per_part: 250 },
     Scenario { name: "convert", flags: &["--convert"], usual_seeds: 0, seeds: 500, seeds_per_part: 500 },
     Scenario { name: "transactions", flags: &["--transactions"], usual_seeds: 0, seeds: 500, seeds_per_part: 250 },
+    Scenario { name: "alarms", flags: &["--alarms"], usual_seeds: 0, seeds: 100, seeds_per_part: 100 },
     Scenario { name: "shard-splits", flags: &["--transactions", "--shard-splits"], usual_seeds: 0, seeds: 500, seeds_per_part: 125 },
     Scenario { name: "swaps", flags: &["--swaps"], usual_seeds: 0, seeds: 500, seeds_per_part: 250 },
     Scenario { name: "availability", flags: &["--availability"], usual_seeds: 0, seeds: 300, seeds_per_part: 150 },

@@ -98,6 +98,9 @@ struct Cli {
     /// Let the shards split meanwhile.
     #[arg(long, requires = "transactions")]
     shard_splits: bool,
+    /// Check that each alarm and each message of an outbox takes effect once, while the shards split.
+    #[arg(long, conflicts_with_all = ["availability", "transactions", "swaps", "one_client", "convert", "sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "figures"])]
+    alarms: bool,
     /// Check that data is served and the cluster heals, without an operator, while machines die, leave, join and are copied.
     #[arg(long, conflicts_with_all = ["swaps", "one_client", "convert", "sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
     availability: bool,
@@ -190,6 +193,7 @@ impl Cli {
             _ if self.transactions => {
                 slipring_sim::internals::transactions::run(seed, options, self.shards(), None)
             }
+            _ if self.alarms => slipring_sim::internals::alarms::run(seed, options),
             _ if self.swaps => slipring_sim::internals::swaps::run(seed, options, self.bug()),
             _ if self.sloppy => slipring_sim::internals::sloppy::run(seed, self.bug()),
             _ if self.merging => slipring_sim::internals::merging::run(seed, None),
@@ -286,6 +290,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.transactions => {
             slipring_sim::internals::transactions::run_all(seeds, cli.threads, options, cli.shards(), each)
         }
+        _ if cli.alarms => slipring_sim::internals::alarms::run_all(seeds, cli.threads, options, each),
         _ if cli.swaps => {
             slipring_sim::internals::swaps::run_all(seeds, cli.threads, options, cli.bug(), each)
         }
@@ -398,6 +403,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     let (name, flag) = if cli.strong { ("strong", " --strong") } else { ("seed", "") };
     let (name, flag) = if cli.logs { ("logs", " --logs") } else { (name, flag) };
     let (name, flag) = if cli.one_client { ("one-client", " --one-client") } else { (name, flag) };
+    let (name, flag) = if cli.alarms { ("alarms", " --alarms") } else { (name, flag) };
     let (name, flag) = if cli.swaps { ("swaps", " --swaps") } else { (name, flag) };
     let (name, flag) = if cli.transactions { ("transactions", " --transactions") } else { (name, flag) };
     let (name, flag) =

@@ -1,6 +1,7 @@
 //! Faults that strike the leader of a shard.
 
 use super::begin;
+use crate::guest::BUCKET;
 use crate::journal::TICK_MS;
 use crate::plan::{Fault, Harm};
 use crate::world::{Event, World};
@@ -38,8 +39,8 @@ pub(super) fn harm(world: &mut World, shard: u8, harm: Harm, for_ms: u64) {
 pub(crate) fn leader(world: &World, shard: u8) -> Option<usize> {
     let term = |host: usize| {
         let node = world.node(host)?;
-        let own =
-            node.shards().into_iter().find(|own| own.shard == shard && own.leader == Some(node.id()))?;
+        let own = node.shards().into_iter().find(|own| (own.bucket, own.shard) == (BUCKET.0, shard))?;
+        let own = Some(own).filter(|own| own.leader == Some(node.id()))?;
         Some((own.term, host))
     };
     world.members().filter_map(term).max().map(|(_, host)| host)

@@ -11,10 +11,11 @@ use slipring_coordination::limiter::Limiter;
 use slipring_kv::Kv;
 use slipring_model::{BucketPolicy, ErrorKind};
 use slipring_node::{Builder, CallOptions};
+use slipring_queue::QUEUES;
 use slipring_service::Service;
 
 use super::{Answer, Exchange, RequestOf, Scenario};
-use crate::guest::{BUCKET, Guest, GuestClient};
+use crate::guest::{BUCKET, BUCKET_NAME, Guest, GuestClient};
 use crate::violation::Violation;
 
 /// Between two requests of one client, in milliseconds.
@@ -71,11 +72,16 @@ impl<S: Scenario> Guest for Load<S> {
     fn install(&self, builder: Builder) -> Builder {
         // Every host runs the built-in services already.
         let is_built_in = [Kv::NAME, Limiter::NAME].contains(&S::Service::NAME);
+        let builder = if S::Service::HAS_ALARMS { builder.service(&QUEUES) } else { builder };
         if is_built_in { builder } else { builder.service(self.scenario.service()) }
     }
 
     fn policy(&self) -> BucketPolicy {
         self.policy.clone()
+    }
+
+    fn bucket_name(&self) -> &'static str {
+        S::Service::BUCKET.filter(|_| S::Service::HAS_ALARMS).unwrap_or(BUCKET_NAME)
     }
 
     fn work(self: Arc<Self>, mut client: GuestClient) -> BoxFuture<'static, ()> {

@@ -3,7 +3,7 @@
 use slipring_ring::Command;
 
 use super::TASK_MS;
-use crate::guest::{BUCKET, BUCKET_NAME};
+use crate::guest::BUCKET;
 use crate::history::BucketKind;
 use crate::violation::Violation;
 use crate::world::World;
@@ -29,7 +29,7 @@ pub(crate) fn form_cluster(world: &mut World) -> Result<(), Violation> {
 
 fn create_buckets(world: &mut World) -> Result<(), Violation> {
     let buckets = match &world.guest {
-        Some(guest) => vec![(BUCKET_NAME, guest.policy())],
+        Some(guest) => vec![(guest.bucket_name(), guest.policy())],
         None => BucketKind::created().map(|(bucket, policy)| (bucket.name(), policy)).to_vec(),
     };
     for (name, policy) in buckets {

@@ -12,7 +12,7 @@ use slipring_service::{Cell, digest_of};
 use slipring_storage::{Engine, RecordSpace, scan_unpacked};
 
 use crate::check::convergence::Copy;
-use crate::guest::{BUCKET, BUCKET_NAME};
+use crate::guest::BUCKET;
 use crate::history::BucketKind;
 use crate::host::Host;
 use crate::violation::Violation;
@@ -47,7 +47,7 @@ fn buckets(world: &World) -> Vec<Bucket> {
     let Some(guest) = &world.guest else { return BucketKind::ALL.map(built_in).to_vec() };
     let policy = guest.policy();
     let is_in_memory = policy.engine == EngineKind::Memory;
-    vec![Bucket { name: BUCKET_NAME, id: BUCKET, is_in_memory, is_single: policy.replicas == 1 }]
+    vec![Bucket { name: guest.bucket_name(), id: BUCKET, is_in_memory, is_single: policy.replicas == 1 }]
 }
 
 /// The first host with data of a partition that it does not hold, with the bucket and the partition.

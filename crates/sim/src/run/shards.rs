@@ -71,7 +71,7 @@ fn check_shard(world: &World, shard: u8, count: u8) -> Result<(), Violation> {
             .map_err(|error| Violation::new("settling", error.to_string()))?;
         let layout = node.layout();
         let placed = layout.shard_holders(BUCKET, shard).map_or(&[][..], |holders| &holders.replicas);
-        let own = node.shards().into_iter().find(|own| own.shard == shard);
+        let own = node.shards().into_iter().find(|own| (own.bucket, own.shard) == (BUCKET.0, shard));
         match (placed.iter().any(|replica| replica.node == node.id()), own) {
             (true, Some(own)) if own.is_voter && own.is_whole => replicas.push((host, own)),
             (true, own) => {

@@ -1,5 +1,6 @@
 //! The simulations of the usual test run. Longer ones are in `tests/slow`.
 
+mod alarms;
 mod availability;
 mod blobs;
 mod checkers;

@@ -8,6 +8,7 @@ mod collections;
 mod commands;
 mod compatibility;
 mod discovery;
+mod entities;
 mod handles;
 mod in_memory;
 mod mistakes;

@@ -1,6 +1,6 @@
 //! A service of one's own in a real node: its requests arrive as Rust values, as JSON over HTTP, and as Redis commands.
 
-mod own_bucket;
+pub(crate) mod own_bucket;
 mod permissions;
 
 use std::collections::BTreeMap;
@@ -179,7 +179,7 @@ fn policy(service: &str) -> BucketPolicy {
 }
 
 /// Sends bytes, and returns all bytes of the answer until the peer closes the connection.
-async fn ask(address: Option<SocketAddr>, request: &str) -> String {
+pub(crate) async fn ask(address: Option<SocketAddr>, request: &str) -> String {
     let mut stream = TcpStream::connect(address.expect("the port is open")).await.expect("it serves");
     stream.write_all(request.as_bytes()).await.expect("it reads");
     let mut answer = String::new();
@@ -187,7 +187,7 @@ async fn ask(address: Option<SocketAddr>, request: &str) -> String {
     answer
 }
 
-fn post(path: &str, body: &str) -> String {
+pub(crate) fn post(path: &str, body: &str) -> String {
     format!(
         "POST {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Type: application/json\r\n\
          Content-Length: {}\r\n\r\n{body}",

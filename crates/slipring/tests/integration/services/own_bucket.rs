@@ -86,11 +86,24 @@ async fn delete_created(node: &Node, name: &str) {
 }
 
 async fn call_grpc(node: &Node, bucket: &str) -> Result<String, tonic::Code> {
+    ask_grpc(node, "echo", bucket, "7").await
+}
+
+pub(crate) async fn ask_grpc(
+    node: &Node,
+    service: &str,
+    bucket: &str,
+    request: &str,
+) -> Result<String, tonic::Code> {
     let url = format!("http://{}", node.http_address().expect("the port is open"));
     let mut client = Grpc::new(Endpoint::new(url).expect("a URL").connect().await.expect("it serves"));
     client.ready().await.expect("it is ready");
-    let request =
-        CallRequest { service: "echo".into(), bucket: bucket.into(), key: "k".into(), request: "7".into() };
+    let request = CallRequest {
+        service: service.into(),
+        bucket: bucket.into(),
+        key: "k".into(),
+        request: request.into(),
+    };
     let method = "/slipring.v1.Services/Call".parse().expect("a path");
     let codec = ProstCodec::<CallRequest, CallResponse>::default();
     let response = client.unary(tonic::Request::new(request), method, codec).await;

@@ -4,10 +4,14 @@
 //! sync each write, or `client ADDRESS`. It prints an address when it is ready. Then each line of its input,
 //! `LOAD TASKS KEYS SECONDS`, runs a load, and gets the answer `OPERATIONS ERRORS SECONDS [FIRST ERROR]`.
 //!
+//! With `entities FOLDER [PEER]` or `scripts ADDRESS`, it runs the loads of the module `entities` instead.
+//!
 //! The benchmark also runs the last release's program, so `node` and the load `set` must keep their meaning.
 
+mod entities;
 mod store;
 
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +30,14 @@ const OPERATIONS_PER_ROUND: usize = 16;
 const FILL_ATTEMPTS_MAX: usize = 600;
 const FILL_PAUSE: Duration = Duration::from_millis(100);
 
+/// One line of the input.
+struct Order {
+    load: String,
+    tasks: usize,
+    keys: usize,
+    time: Duration,
+}
+
 struct Data {
     keys: Vec<Bytes>,
     random: Bytes,
@@ -42,6 +54,8 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let store = match arguments.as_slice() {
+        [mode, folder, peers @ ..] if mode == "entities" => return entities::embed(&runtime, folder, peers),
+        [mode, address] if mode == "scripts" => return entities::connect(&runtime, address),
         [mode, folder, peers @ ..] if mode == "node" => runtime.block_on(Store::embed(folder, peers))?,
         [mode, folder, peers @ ..] if mode == "buffered" => {
             runtime.block_on(Store::embed_buffered(folder, peers))?
@@ -55,20 +69,14 @@ fn main() -> Result<()> {
     fastrand::fill(&mut random);
     let mut data = Arc::new(Data { keys: Vec::new(), random: random.into() });
     for line in std::io::stdin().lines() {
-        let line = line?;
-        let [load, tasks, keys, seconds] = line.split(' ').collect::<Vec<_>>()[..] else {
-            bail!("{line:?} is not of the form LOAD TASKS KEYS SECONDS");
-        };
-        let keys: usize = keys.parse()?;
+        let Order { load, tasks, keys, time } = line?.parse()?;
         if data.keys.len() != keys {
             let keys = (0..keys).map(|key| format!("key:{key:012}").into()).collect();
             data = Arc::new(Data { keys, random: data.random.clone() });
         }
         let began = Instant::now();
-        let end = began + Duration::try_from_secs_f64(seconds.parse()?)?;
-        let tally = runtime.block_on(run(&store, load.parse()?, tasks.parse()?, &data, end))?;
-        let error = tally.first_error.unwrap_or_default().replace('\n', " ");
-        println!("{} {} {} {error}", tally.operations, tally.errors, began.elapsed().as_secs_f64());
+        let tally = runtime.block_on(run(&store, load.parse()?, tasks, &data, began + time))?;
+        tally.print(began.elapsed());
     }
     runtime.block_on(store.close())
 }
@@ -82,13 +90,7 @@ async fn run(store: &Store, load: Load, tasks: usize, data: &Arc<Data>, end: Ins
             _ => running.spawn(repeat(session, load, data, end)),
         };
     }
-    let mut total = Tally::default();
-    for tally in running.join_all().await {
-        total.operations += tally.operations;
-        total.errors += tally.errors;
-        total.first_error = total.first_error.or(tally.first_error);
-    }
-    Ok(total)
+    Ok(Tally::sum(running.join_all().await))
 }
 
 /// Writes one task's share of the keys, until a key fails for good.
@@ -134,7 +136,34 @@ impl Data {
     }
 }
 
+impl FromStr for Order {
+    type Err = anyhow::Error;
+
+    fn from_str(line: &str) -> Result<Self> {
+        let [load, tasks, keys, seconds] = line.split(' ').collect::<Vec<_>>()[..] else {
+            bail!("{line:?} is not of the form LOAD TASKS KEYS SECONDS");
+        };
+        let time = Duration::try_from_secs_f64(seconds.parse()?)?;
+        Ok(Self { load: load.to_owned(), tasks: tasks.parse()?, keys: keys.parse()?, time })
+    }
+}
+
 impl Tally {
+    fn sum(tallies: Vec<Self>) -> Self {
+        let mut total = Self::default();
+        for tally in tallies {
+            total.operations += tally.operations;
+            total.errors += tally.errors;
+            total.first_error = total.first_error.or(tally.first_error);
+        }
+        total
+    }
+
+    fn print(self, time: Duration) {
+        let error = self.first_error.unwrap_or_default().replace('\n', " ");
+        println!("{} {} {} {error}", self.operations, self.errors, time.as_secs_f64());
+    }
+
     fn count(&mut self, outcome: Result<()>) {
         match outcome {
             Ok(()) => self.operations += 1,

@@ -6,6 +6,7 @@ pub(crate) mod blobs;
 pub(crate) mod bounds;
 pub(crate) mod distant_backups;
 pub(crate) mod embedded;
+pub(crate) mod entities;
 pub(crate) mod export;
 pub(crate) mod footprint;
 pub(crate) mod growth;

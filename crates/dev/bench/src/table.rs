@@ -13,9 +13,9 @@ use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
-    applications, archive, blobs, bounds, distant_backups, embedded, export, footprint, growth, hit_rates,
-    idle, instructions, lag, large_keys, moving, plain, purge, queues, repair, rewind, scale_out, sweep,
-    transfer, zones,
+    applications, archive, blobs, bounds, distant_backups, embedded, entities, export, footprint, growth,
+    hit_rates, idle, instructions, lag, large_keys, moving, plain, purge, queues, repair, rewind, scale_out,
+    sweep, transfer, zones,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -287,6 +287,20 @@ fn programs(table: &mut Table) {
             table.add(group, &format!("{load}/tasks-{tasks}"), about, work);
         }
     }
+
+    let group = Group::new("entities", QUORUM_3.with(Variant::Embedded));
+    for (name, state_bytes, keys) in [("write/100B", 100, 100_000), ("write/100kB", 100_000, 1_000)] {
+        let about =
+            "a program changes an entity, or sends EVALSHA and WAIT 1; the CPU time includes the program";
+        let work = move |server: &mut Server, size| entities::writes(server, state_bytes, size);
+        table.add(group.peers(VALKEY_OR_REDIS).keys(keys), name, about, work);
+    }
+    let group = group.rounds(1);
+    let about = "each key has an alarm for tomorrow";
+    table.add(group.keys(MILLION).seconds(20), "alarms/waiting", about, entities::waiting_alarms);
+    let about = "the alarms of all keys are due within one second";
+    table.add(group.keys(100_000).seconds(20), "alarms/burst", about, entities::burst_of_alarms);
+    table.add(group.keys(300), "alarms/single", "one alarm at a time", entities::single_alarms);
 }
 
 /// Loads with clients of their own.

@@ -56,7 +56,7 @@ impl Program {
     }
 
     /// Returns when the program is ready, with the address of its node or of its server.
-    fn start(server: &mut Server, path: &Path, arguments: &[&str]) -> Result<(Self, String)> {
+    pub(super) fn start(server: &mut Server, path: &Path, arguments: &[&str]) -> Result<(Self, String)> {
         let mut child =
             Command::new(path).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let pipes = child.stdin.take().zip(child.stdout.take());

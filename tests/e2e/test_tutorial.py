@@ -1,4 +1,4 @@
-"""The tutorial shows the code of `examples/tickets`. tutorial_drill.py runs that code."""
+"""The tutorials show the code of `examples/tickets` and `examples/auctions`. The two drills run that code."""
 
 import difflib
 
@@ -26,3 +26,10 @@ def test_page_shows_each_file_of_version_1():
 
 def test_page_shows_each_change_of_version_2():
     assert blocks(PAGE, "diff") == [patch()]
+
+
+def test_auction_house_has_under_100_lines_and_its_page_shows_them():
+    example = ROOT / "examples" / "auctions"
+    files = [(example / name).read_text() for name in ("src/lib.rs", "src/main.rs", "tests/faults.rs")]
+    assert blocks("docs/use/auctions.md", "rust") == files
+    assert sum(len(text.splitlines()) for text in files[:2]) < 100

@@ -38,6 +38,7 @@
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/use/library.md")]
 #[doc = include_str!("../../../docs/use/cluster-api.md")]
+#[doc = include_str!("../../../docs/use/entities.md")]
 #[doc = include_str!("../../../docs/use/transports.md")]
 #[doc = include_str!("../../../docs/use/versions.md")]
 mod guide {}

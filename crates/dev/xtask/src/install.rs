@@ -16,6 +16,8 @@ const DEPENDENCY: &str = "slipring = { git = \"URL\"";
 const TUTORIAL: &str = "docs/use/tutorial.md";
 /// The sources of the tutorial's program, with one folder for each version.
 const TUTORIAL_SOURCES: &str = "examples/tickets";
+const AUCTIONS_TUTORIAL: &str = "docs/use/auctions.md";
+const AUCTIONS_SOURCES: &str = "examples/auctions";
 
 /// Installs the binary with Cargo from a git repository that has the current tree, and runs its demonstration.
 /// Does nothing if the installed binary was built from the same files.
@@ -81,17 +83,29 @@ fn check_readme_line(repository: &TempDir) -> Result<()> {
     Ok(())
 }
 
-/// Builds both versions of the tutorial's program with the manifest on its page, and deploys them.
+/// Builds the programs of both tutorials with the manifests on their pages, and deploys them.
 fn deploy_tutorial(repository: &TempDir, binary: &Path) -> Result<Tally> {
-    let page = std::fs::read_to_string(root().join(TUTORIAL))?;
-    let manifest = code_block(&page, "toml").context("the tutorial lacks its Cargo.toml")?;
+    let tickets = new_program(repository, TUTORIAL)?;
+    let first = install_tutorial(tickets.path(), TUTORIAL_SOURCES, "src")?;
+    let second = install_tutorial(tickets.path(), TUTORIAL_SOURCES, "v2")?;
+    let house = new_program(repository, AUCTIONS_TUTORIAL)?;
+    let auctions = install_tutorial(house.path(), AUCTIONS_SOURCES, "src")?;
+    let drills = ["tests/e2e/tutorial_drill.py", "tests/e2e/auction_drill.py"].map(str::to_owned);
+    e2e::run_with(
+        binary,
+        &drills,
+        &[("TICKETS_V1", &first), ("TICKETS_V2", &second), ("AUCTIONS", &auctions)],
+    )
+}
+
+/// A package without sources, with the manifest on a page.
+fn new_program(repository: &TempDir, page: &str) -> Result<TempDir> {
+    let text = std::fs::read_to_string(root().join(page))?;
+    let manifest = code_block(&text, "toml").with_context(|| format!("{page} lacks its Cargo.toml"))?;
     let program = tempfile::tempdir()?;
     std::fs::create_dir(program.path().join("src"))?;
     std::fs::write(program.path().join("Cargo.toml"), manifest.replace("URL", &url(repository)))?;
-    let first = install_tutorial(program.path(), "src")?;
-    let second = install_tutorial(program.path(), "v2")?;
-    let drill = ["tests/e2e/tutorial_drill.py".to_owned()];
-    e2e::run_with(binary, &drill, &[("TICKETS_V1", &first), ("TICKETS_V2", &second)])
+    Ok(program)
 }
 
 /// The first block of a page in this language.
@@ -101,8 +115,8 @@ fn code_block<'p>(page: &'p str, language: &str) -> Option<&'p str> {
 }
 
 /// Copies the sources of one version into `program`, and installs it. Returns the path of the binary.
-fn install_tutorial(program: &Path, folder: &str) -> Result<String> {
-    for entry in std::fs::read_dir(root().join(TUTORIAL_SOURCES).join(folder))? {
+fn install_tutorial(program: &Path, example: &str, folder: &str) -> Result<String> {
+    for entry in std::fs::read_dir(root().join(example).join(folder))? {
         let entry = entry?;
         std::fs::copy(entry.path(), program.join("src").join(entry.file_name()))?;
     }
@@ -111,7 +125,8 @@ fn install_tutorial(program: &Path, folder: &str) -> Result<String> {
     // This level compiles faster than Cargo's default, and is fast enough for the test.
     let variables = [NO_FLAGS, ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "s")];
     run_in(program, "cargo", &["install", "--path=.", &place, &plain_target()], &variables)?;
-    Ok(prefix.join("bin/tickets").display().to_string())
+    let name = Path::new(example).file_name().context("an example has a name")?;
+    Ok(prefix.join("bin").join(name).display().to_string())
 }
 
 fn demonstrate(binary: &Path) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The value of a key whose service has alarms: its state, its alarm and its outbox. One write commits all three.
 //!
-//! The bytes are a mark, the time of the next work (8 bytes, big-endian), the [`Agenda`] in postcard, and the state. To the
+//! The bytes are a mark, the time of the next work (8 bytes, big-endian), the agenda in postcard, and the state. To the
 //! rest of the node they are an ordinary value, so replicas, splits and backups need no knowledge of them.
 //!
 //! Source: the transactional outbox, and the alarms of Durable Objects.

@@ -83,8 +83,11 @@ pub fn run_all(seeds: Range<u64>, threads: usize, options: &Options, each: impl 
     run_each(seeds, threads, |seed| run(seed, options), each);
 }
 
+/// A message is repeated only if its leader dies between the delivery and its confirmation, so leaders die often here.
 pub(crate) fn run_mutant(seed: u64, mutant: Option<Bug>) -> Report {
-    run(seed, &Options { mutant, ..Options::default() })
+    let plan = include_str!("../plans/leaders_die_with_slow_disks.json");
+    let plan = Some(serde_json::from_str(plan).expect("the plan is one of ours"));
+    run(seed, &Options { mutant, plan, hosts: Some(3), ..Options::default() })
 }
 
 async fn ask(node: &Node, key: u32, request: Request) -> Option<State> {

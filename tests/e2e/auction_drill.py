@@ -1,4 +1,4 @@
-"""Equal copies of the tutorial's auction house close each auction once, while one is killed and three join, and after a restore.
+"""The tutorial's auction house closes each auction once, while copies die and join, and after a restore.
 
 `cargo xtask test --part library` builds the program outside the checkout, and runs this file.
 """
@@ -34,9 +34,9 @@ class Copy:
         self.connections = threading.local()
         ports = {"HTTP_PORT": self.http, "PEER_PORT": self.peer, "REDIS_PORT": 0, "REDIS_CLUSTER_PORT": 0}
         settings = {**ports, "MEMBERSHIP": "local", **({"JOIN": f"127.0.0.1:{join.peer}"} if join else {})}
-        variables = {f"SLIPRING_{name}": str(value) for name, value in settings.items()}
+        variables = os.environ | {f"SLIPRING_{name}": str(value) for name, value in settings.items()}
         with open(self.output, "wb") as output, open(folder / "log", "wb") as log:
-            self.process = subprocess.Popen([PROGRAM], cwd=folder, env=os.environ | variables, stdout=output, stderr=log)
+            self.process = subprocess.Popen([PROGRAM], cwd=folder, env=variables, stdout=output, stderr=log)
 
     def ask(self, path, body=None):
         """The JSON of the first reply that is no temporary failure."""

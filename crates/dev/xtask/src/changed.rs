@@ -124,6 +124,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/dashboard/", &[Reader::Step(Step::Lint(Language::Web)), Reader::Module("dashboard")]),
     ("tests/e2e/alerts_test.yaml", &[Reader::Module("test_alerts"), Reader::Module("test_monitoring")]),
     ("tests/e2e/applications.py", &[Reader::Part("apps")]),
+    ("tests/e2e/auction_drill.py", &[Reader::Part("library")]),
     ("tests/e2e/failing_clock.c", &[Reader::Part("e2e-monitoring")]),
     ("tests/e2e/features.txt", &[Reader::Module("test_features")]),
     ("tests/e2e/linearizable.py", &[Reader::Part("histories")]),
@@ -141,7 +142,6 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/storm", &[Reader::Part("histories")]),
     // These two check that each file has a subject, and that each feature has a test.
     ("tests/e2e/test_", &[Reader::Package("xtask"), Reader::Module("test_features")]),
-    ("tests/e2e/auction_drill.py", &[Reader::Part("library")]),
     ("tests/e2e/tutorial_drill.py", &[Reader::Part("library")]),
     ("tests/e2e/upgrading.py", &[Reader::Part("upgrade")]),
     ("tests/e2e/upgrading_regions.py", &[Reader::Part("upgrade")]),

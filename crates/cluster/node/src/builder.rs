@@ -15,11 +15,12 @@ use slipring_peering::{Clock, ClusterSecret, Datagrams, Entropy, GossipCarrier, 
 use slipring_replica::DiskWaits;
 use slipring_ring::Addresses;
 use slipring_security::Token;
-use slipring_service::Service;
+use slipring_service::{Consistency, Service};
 use slipring_storage::{Engine, MemoryEngine, MetaStore};
 use slipring_transport::{Identity as TransportIdentity, Inbox, Transport};
 use slipring_wire::PROTOCOL_VERSIONS;
 
+use crate::alarms::AlarmServices;
 use crate::cluster_settings::ChosenSettings;
 use crate::former::FormerStores;
 use crate::node::Node;
@@ -48,6 +49,7 @@ pub struct Builder {
     pub(crate) entry: Entry,
     pub(crate) guide: Option<Guide>,
     pub(crate) services: ServiceTable,
+    pub(crate) alarms: AlarmServices,
     /// They are added after all others.
     pub(crate) built_in: Vec<AddService>,
     pub(crate) on_start: Vec<OnStart>,
@@ -143,6 +145,7 @@ impl Node {
             },
             guide: None,
             services: ServiceTable::default(),
+            alarms: AlarmServices::default(),
             built_in: Vec::new(),
             on_start: Vec::new(),
             // Fewer heartbeats let an idle node sleep. The default of the type stays, because programs combine it with short elections.
@@ -171,6 +174,16 @@ impl Builder {
     #[must_use]
     pub fn service<S: Service>(mut self, service: &'static S) -> Self {
         self.services.add(service);
+        if const { S::HAS_ALARMS } {
+            const {
+                let is_strong = matches!(S::NEEDS, Consistency::Linearizable);
+                assert!(
+                    !S::HAS_ALARMS || is_strong && S::BUCKET.is_some(),
+                    "a service with `HAS_ALARMS` needs a `BUCKET`, and `NEEDS = Consistency::Linearizable`"
+                );
+            }
+            self.alarms.add(service);
+        }
         self
     }
 

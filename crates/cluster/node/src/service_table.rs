@@ -20,8 +20,6 @@ use slipring_service::{
 };
 use slipring_tasks::{LARGE_BYTES, run_for};
 
-use crate::alarms::AlarmServices;
-
 type Answer<R> = BoxFuture<'static, Result<R, Error>>;
 /// Runs a JSON request on a key of a bucket.
 type JsonCall =
@@ -38,7 +36,6 @@ pub(crate) struct ServiceTable {
     /// The consistency that each service needs.
     needs: BTreeMap<&'static str, Consistency>,
     pub(crate) versions: ServiceList,
-    pub(crate) alarms: AlarmServices,
     /// A name that two services share.
     duplicate: Option<&'static str>,
 }
@@ -127,16 +124,6 @@ impl ServiceTable {
         self.own_buckets.extend(S::BUCKET.map(|bucket| (S::NAME, bucket)));
         self.needs.insert(S::NAME, S::NEEDS);
         self.commands.extend(ServiceCommand::all_of(service));
-        if const { S::HAS_ALARMS } {
-            const {
-                let is_strong = matches!(S::NEEDS, Consistency::Linearizable);
-                assert!(
-                    !S::HAS_ALARMS || is_strong && S::BUCKET.is_some(),
-                    "a service with `HAS_ALARMS` needs a `BUCKET`, and `NEEDS = Consistency::Linearizable`"
-                );
-            }
-            self.alarms.add(service);
-        }
     }
 
     /// Adds a service that only gateways call.

@@ -225,6 +225,9 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     };
     match run((&starting, &receiver), parts, (group.clone(), layout)) {
         Ok(running) => {
+            if refusal.is_none() {
+                builder.alarms.start(Node::new(Arc::clone(&running)));
+            }
             start_workers(&running, seeds, protection, builder.purge_interval);
             let tasks = &running.local.peering.tasks;
             if let Some(record) = copy {
@@ -425,7 +428,6 @@ fn start_workers(
     let (local, settings) = (&running.local, &running.settings);
     let (peering, tasks) = (|| Arc::clone(&local.peering), &local.peering.tasks);
     running.requests.start(Duration::from_millis(settings.sync_interval_ms));
-    running.services.alarms.start(Node::new(Arc::clone(running)));
     running.shards.start(&running.requests);
     tasks.run("layout", Arc::clone(running).run_follower());
     tasks.run("demand for events", Arc::clone(&running.channels).run());

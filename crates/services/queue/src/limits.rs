@@ -14,6 +14,8 @@ pub const MESSAGES_MAX: u64 = 450_000;
 pub const ID_BYTES_MAX: usize = 128;
 /// The time after a send during which its id is a duplicate although the message was acknowledged, in milliseconds.
 pub const DUPLICATE_WINDOW_MS: u64 = 10 * 60_000;
+/// The protocol version from which all members know the requests of outboxes.
+pub const OUTBOX_LEVEL: u8 = 15;
 /// The longest delay, in milliseconds.
 pub const DELAY_MS_MAX: u64 = 365 * 24 * 3_600_000;
 /// The longest lease, in milliseconds.

@@ -10,7 +10,7 @@ use slipring_model::saved_queue::SavedQueue;
 use slipring_service::Cells;
 
 use crate::header::Stats;
-use crate::limits::{DUPLICATE_WINDOW_MS, MESSAGES_MAX, RECEIVE_BYTES_MAX};
+use crate::limits::{DELAY_MS_MAX, DUPLICATE_WINDOW_MS, MESSAGES_MAX, RECEIVE_BYTES_MAX};
 use crate::receipt::Receipt;
 use crate::record::{self, Record};
 use crate::refusal::Refusal;
@@ -32,6 +32,8 @@ pub(crate) fn run(now_ms: u64, request: Request, cells: &mut Cells<'_>) -> Resul
     let mut queue = Queue { cells, now_ms, stats: before };
     let response = match request {
         Request::Send(messages) => queue.send(&messages)?,
+        Request::Deliver { messages, read_ms } => queue.deliver(messages, read_ms)?,
+        Request::Settle(ids) => queue.settle(&ids),
         Request::Receive { count, lease_ms, is_dead } => queue.receive(count, lease_ms, is_dead),
         Request::Acknowledge { receipts, skips_stale } => queue.acknowledge(&receipts, skips_stale)?,
         Request::Extend { receipts, lease_ms } => queue.extend(&receipts, lease_ms)?,
@@ -88,6 +90,34 @@ impl Queue<'_, '_> {
             increment(&mut self.stats.sent);
         }
         Ok(Response::Sent(duplicates))
+    }
+
+    /// A cell beside each message keeps its id taken. It expires after the longest delay, because a `Settle` can get lost.
+    fn deliver(&mut self, mut messages: Vec<Outgoing>, read_ms: u64) -> Result<Response, Refusal> {
+        // The other half of the window allows for the clocks.
+        if self.now_ms > read_ms.saturating_add(DUPLICATE_WINDOW_MS / 2) {
+            return Err(Refusal::Overdue);
+        }
+        let is_known = |message: &Outgoing| self.cells.at(&delivery_subkey(&message.id)).is_some();
+        let duplicates: Vec<bool> = messages.iter().map(is_known).collect();
+        messages.retain(|message| !is_known(message));
+        self.send(&messages)?;
+        let until_ms = self.now_ms.saturating_add(DELAY_MS_MAX);
+        for message in &messages {
+            self.cells.put_at(delivery_subkey(&message.id), record::ACKNOWLEDGED, Some(until_ms));
+        }
+        Ok(Response::Sent(duplicates))
+    }
+
+    /// The ids stay taken for one more window, because another node may have read their outbox before they left it.
+    fn settle(&mut self, ids: &[String]) -> Response {
+        let until_ms = self.now_ms.saturating_add(DUPLICATE_WINDOW_MS);
+        for subkey in ids.iter().map(|id| delivery_subkey(id)) {
+            if self.cells.at(&subkey).is_some() {
+                self.cells.put_at(subkey, record::ACKNOWLEDGED, Some(until_ms));
+            }
+        }
+        Response::Done
     }
 
     /// Also writes the header, with the saved expiry.
@@ -287,4 +317,9 @@ fn increment(counter: &mut u64) {
 
 fn decrement(counter: &mut u64) {
     *counter = counter.saturating_sub(1);
+}
+
+/// The cell that keeps the id of a delivered message taken. To an export, it is one more id.
+pub(crate) fn delivery_subkey(id: &str) -> Bytes {
+    format!("{id} delivered").into()
 }

@@ -31,6 +31,8 @@ pub enum Refusal {
     Stale(Receipt),
     /// The lease of this receipt has ended, so it cannot be extended.
     Late(Receipt),
+    /// The outbox was read so long ago that its ids may have been settled, and be free again.
+    Overdue,
 }
 
 impl From<Refusal> for Error {
@@ -86,6 +88,11 @@ impl From<Refusal> for Error {
                     "the lease of the receipt {receipt} has ended, so another receiver may get its message"
                 ),
                 "receive again, and extend the next lease earlier",
+            ),
+            Refusal::Overdue => (
+                Conflict,
+                "the delivery of an outbox has taken too long".to_owned(),
+                "if this repeats, check the clocks of the nodes",
             ),
         };
         Self::new(kind, format!("{problem}; nothing was changed: {remedy}"))

@@ -58,6 +58,16 @@ pub enum Request {
     Delete,
     /// Adds exported messages, except for duplicates, so it may be repeated. It needs protocol level 13. Response: `Done`.
     Load(SavedQueue),
+    /// As `Send`, for an outbox, which may repeat it after any time. The ids stay taken until `Settle`. It needs
+    /// [`OUTBOX_LEVEL`](crate::limits::OUTBOX_LEVEL). Response: `Sent`.
+    Deliver {
+        /// The messages.
+        messages: Vec<Outgoing>,
+        /// A Unix millisecond before their outbox was read.
+        read_ms: u64,
+    },
+    /// Tells that these ids of a `Deliver` have left their outbox. Response: `Done`.
+    Settle(Vec<String>),
 }
 
 /// A message to send.
@@ -120,7 +130,7 @@ impl Request {
     /// The limit that it exceeds.
     pub fn check(&self) -> Result<(), Refusal> {
         match self {
-            Self::Send(messages) => {
+            Self::Send(messages) | Self::Deliver { messages, .. } => {
                 check_count(messages.len()).and_then(|()| messages.iter().try_for_each(Outgoing::check))
             }
             Self::Receive { count, lease_ms, .. } => check_count(*count).and(check_lease(*lease_ms)),
@@ -129,6 +139,9 @@ impl Request {
             Self::Release { receipts, delay_ms } => check_receipts(receipts).and(check_delay(*delay_ms)),
             Self::Redrive { count } => check_count(*count),
             Self::Load(saved) => check_saved(saved),
+            Self::Settle(ids) => {
+                check_count(ids.len()).and(require(ids.iter().all(|id| is_id(id)), Refusal::InvalidId))
+            }
             Self::Sweep | Self::Stats | Self::Delete => Ok(()),
         }
     }

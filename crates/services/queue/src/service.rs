@@ -4,7 +4,7 @@ use bytes::Bytes;
 use slipring_service::{Access, BuiltIn, Cells, Consistency, Context, Footprint, Search, Service};
 
 use crate::limits::BATCH_MAX;
-use crate::queue::{self, subkey};
+use crate::queue::{self, delivery_subkey, subkey};
 use crate::record;
 use crate::request::{Request, Response};
 
@@ -34,7 +34,7 @@ impl Service for Queues {
     }
 
     fn consumes(&self, request: &Request) -> bool {
-        !matches!(request, Request::Send(_))
+        !matches!(request, Request::Send(_) | Request::Deliver { .. })
     }
 
     fn lease_ms(&self, request: &Request) -> Option<u64> {
@@ -60,6 +60,12 @@ impl Service for Queues {
             | Request::Release { receipts, .. } => {
                 Footprint::Subkeys(receipts.iter().map(|receipt| subkey(&receipt.id)).collect())
             }
+            Request::Deliver { messages, .. } => {
+                let both =
+                    messages.iter().flat_map(|message| [subkey(&message.id), delivery_subkey(&message.id)]);
+                Footprint::Subkeys(both.collect())
+            }
+            Request::Settle(ids) => Footprint::Subkeys(ids.iter().map(|id| delivery_subkey(id)).collect()),
             Request::Load(saved) => Footprint::Subkeys(saved.ids().map(subkey).collect()),
             Request::Receive { count, is_dead, .. } => first(*is_dead, *count),
             Request::Redrive { count } => first(true, *count),

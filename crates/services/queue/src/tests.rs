@@ -81,6 +81,23 @@ fn loaded_queue_delivers_as_its_original() {
 }
 
 #[test]
+fn outbox_delivers_once_after_any_outage() {
+    let mut key = Key::default();
+    let deliver = |read_ms| Request::Deliver { messages: vec![outgoing("id", "body")], read_ms };
+    assert_eq!(key.ask(deliver(0)), Response::Sent(vec![false]));
+    let message = receive(&mut key, 1).pop().expect("it has arrived");
+    key.ask(acknowledge(&[&message.receipt]));
+    key.now_ms += 1000 * DUPLICATE_WINDOW_MS;
+    let read_ms = key.now_ms;
+    assert_eq!(key.ask(deliver(read_ms)), Response::Sent(vec![true]));
+    key.ask(Request::Settle(vec!["id".to_owned()]));
+    assert_eq!(key.ask(deliver(read_ms)), Response::Sent(vec![true]), "a former leader is still at work");
+    key.now_ms += DUPLICATE_WINDOW_MS;
+    assert_eq!(key.ask(deliver(read_ms)), Response::Refused(Refusal::Overdue));
+    assert_eq!(key.saved().ids().count(), 0, "the id leaves nothing behind");
+}
+
+#[test]
 fn queue_follows_a_plain_model() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..100 {

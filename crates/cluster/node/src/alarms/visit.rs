@@ -1,7 +1,8 @@
 //! One visit to a key: its alarm, its publications, and the delivery of its messages.
 //!
 //! Invariant: an effect leaves the node only after the write that has caused it is committed. A publication is removed before it is
-//! sent, and a message afterwards, because its queue recognizes a repetition by the id.
+//! sent, and a message afterwards, because its queue recognizes a repetition by the id. The queue keeps that id until the
+//! message has left the outbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::{BucketId, Error, ErrorKind, planted};
-use slipring_queue::limits::{ATTEMPTS_DEFAULT, BATCH_MAX, BODY_BYTES_MAX};
+use slipring_queue::limits::{ATTEMPTS_DEFAULT, BATCH_MAX, BODY_BYTES_MAX, OUTBOX_LEVEL};
 use slipring_queue::{Outgoing, QUEUES, Queues, Request, Response};
 use slipring_requests::CallOptions;
 use slipring_service::Envelope;
@@ -65,6 +66,7 @@ pub(super) struct Visit<'v> {
 impl Visit<'_> {
     /// Returns the result of its last write.
     pub(super) async fn run(self) -> Result<Collected, Error> {
+        let read_ms = self.node.wall_ms();
         let mut collected = self.service.collect(self.node, self.bucket, self.key.clone()).await?;
         if let Some(outcome) = &collected.wake {
             self.report(outcome);
@@ -77,8 +79,19 @@ impl Visit<'_> {
         if collected.messages.is_empty() {
             return Ok(collected);
         }
-        let delivery = self.deliver(collected.messages).await;
-        self.service.confirm(self.node, self.bucket, self.key, delivery).await
+        let mut by_queue = BTreeMap::<Bytes, Vec<Outgoing>>::new();
+        for Enqueued { id, queue, body } in collected.messages {
+            let message = Outgoing { id, keeps_id: false, body, delay_ms: 0, attempts: ATTEMPTS_DEFAULT };
+            by_queue.entry(queue).or_default().push(message);
+        }
+        let delivery = self.deliver(&mut by_queue, read_ms).await;
+        let confirmed = self.service.confirm(self.node, self.bucket, self.key.clone(), delivery).await?;
+        if self.knows_outboxes() {
+            let settlements: Vec<_> =
+                by_queue.iter().map(|(queue, messages)| self.settle(queue, messages)).collect();
+            join_all(settlements).await;
+        }
+        Ok(confirmed)
     }
 
     fn report(&self, outcome: &WakeOutcome) {
@@ -97,28 +110,43 @@ impl Visit<'_> {
         }
     }
 
-    async fn deliver(&self, messages: Vec<Enqueued>) -> Delivery {
-        let mut by_queue = BTreeMap::<Bytes, Vec<Outgoing>>::new();
-        for Enqueued { id, queue, body } in messages {
-            // Planted bug: a queue forgets the id of a message at its acknowledgement, and so accepts a repetition.
-            let keeps_id = !planted("ForgetMessageId");
-            let message = Outgoing { id, keeps_id, body, delay_ms: 0, attempts: ATTEMPTS_DEFAULT };
-            by_queue.entry(queue).or_default().push(message);
-        }
+    /// Leaves the messages in `by_queue` that have arrived.
+    async fn deliver(&self, by_queue: &mut BTreeMap<Bytes, Vec<Outgoing>>, read_ms: u64) -> Delivery {
+        let sends: Vec<_> =
+            by_queue.iter().map(|(queue, messages)| self.send_all(queue, messages, read_ms)).collect();
+        let counts = join_all(sends).await;
         let mut delivery = Delivery::default();
-        let sends = by_queue.iter().map(|(queue, messages)| self.send_all(queue, messages));
-        for (messages, count) in by_queue.values().zip(join_all(sends).await) {
-            delivery.delivered.extend(messages.iter().take(count).map(|message| message.id.clone()));
+        for (messages, count) in by_queue.values_mut().zip(counts) {
             delivery.has_failed |= count < messages.len();
+            messages.truncate(count);
+            delivery.delivered.extend(messages.iter().map(|message| message.id.clone()));
         }
         delivery
     }
 
+    /// After a failure, the queue only keeps the ids for longer.
+    async fn settle(&self, queue: &Bytes, messages: &[Outgoing]) {
+        for batch in messages.chunks(BATCH_MAX) {
+            let ids = batch.iter().map(|message| message.id.clone()).collect();
+            drop(self.ask(queue, Request::Settle(ids)).await);
+        }
+    }
+
+    fn knows_outboxes(&self) -> bool {
+        // Planted bug: a queue forgets the id of a message at its acknowledgement, and so accepts a repetition.
+        self.node.layout().has_used(OUTBOX_LEVEL) && !planted("ForgetMessageId")
+    }
+
+    async fn ask(&self, queue: &Bytes, request: Request) -> Result<Response, Error> {
+        let bucket = self.node.own_bucket::<Queues>().await?;
+        self.node.call_shared(&QUEUES, bucket, queue.clone(), request, CallOptions::default()).await
+    }
+
     /// Returns the number of the first messages that the queue has. It stops at a failure, so that they keep their order.
-    async fn send_all(&self, queue: &Bytes, messages: &[Outgoing]) -> usize {
+    async fn send_all(&self, queue: &Bytes, messages: &[Outgoing], read_ms: u64) -> usize {
         let mut count = 0;
         for batch in messages.chunks(BATCH_MAX) {
-            if let Err(error) = self.send(queue, batch).await {
+            if let Err(error) = self.send(queue, batch, read_ms).await {
                 self.metrics.message_backoffs.inc();
                 let bucket = self.service.own_bucket();
                 warn_limited!(bucket, key = ?self.key, ?queue, %error, "messages stay in their outbox; the node tries again");
@@ -129,10 +157,15 @@ impl Visit<'_> {
         count
     }
 
-    async fn send(&self, queue: &Bytes, batch: &[Outgoing]) -> Result<(), Error> {
-        let bucket = self.node.own_bucket::<Queues>().await?;
-        let request = Request::Send(batch.to_vec());
-        match self.node.call_shared(&QUEUES, bucket, queue.clone(), request, CallOptions::default()).await? {
+    async fn send(&self, queue: &Bytes, batch: &[Outgoing], read_ms: u64) -> Result<(), Error> {
+        let request = if self.knows_outboxes() {
+            Request::Deliver { messages: batch.to_vec(), read_ms }
+        } else {
+            // While an upgrade is held, a queue keeps an id only for its usual window.
+            let keeps_id = !planted("ForgetMessageId");
+            Request::Send(batch.iter().map(|message| Outgoing { keeps_id, ..message.clone() }).collect())
+        };
+        match self.ask(queue, request).await? {
             Response::Sent(duplicates) => {
                 self.metrics
                     .messages

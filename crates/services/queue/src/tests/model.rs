@@ -104,7 +104,9 @@ impl Model {
                     .sum();
             }
             Request::Stats => return Ok(Response::Stats(self.stats())),
-            Request::Load(_) => unreachable!("the model has only the requests of clients"),
+            Request::Load(_) | Request::Deliver { .. } | Request::Settle(_) => {
+                unreachable!("the model has only the requests of clients")
+            }
             Request::Delete => {
                 *self = Self::default();
                 return Ok(Response::Done);

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use slipring_formats::rdb::{Piece, Record, Value};
 use slipring_interchange::Digest;
 use slipring_model::{BucketId, Position, record_name};
-use slipring_service::SavedRecord;
+use slipring_service::{Kind, SavedRecord};
 use slipring_snapshot::{PIECE_ELEMENTS, View};
 
 use super::sender::{Database, Sender, Sent, TURN};
-use crate::transfer::fetch::{Fetched, PAGE_KEYS, Scan};
+use crate::transfer::fetch::{Fetched, Measured, PAGE_KEYS, Scan};
 use crate::transfer::records::key_of;
 use crate::transfer::report::{Report, Sample};
 
@@ -153,11 +153,23 @@ impl Comparison {
         expected: Vec<Expected>,
     ) -> anyhow::Result<()> {
         let horizon_ms = sender.target.now_ms() + HORIZON_MS;
-        let keys: Vec<Bytes> = expected.iter().map(|(key, _)| key.clone()).collect();
+        // A key that should be small is dumped without a look at its size, which halves the commands.
+        let mut measured = Vec::with_capacity(expected.len());
+        let mut large = Vec::new();
+        for (key, header) in &expected {
+            let kind = header.as_ref().map_or(Kind::String, SavedRecord::kind).name().to_owned();
+            let one = Measured { key, kind, size: header.as_ref().map_or(Ok(0), View::length)? as u64 };
+            if one.is_large() {
+                large.push(key.clone());
+            } else {
+                measured.push(one);
+            }
+        }
         // `None` for a value that no export writes.
         let mut found = BTreeMap::<Bytes, Option<Digest>>::new();
         let database = sender.number_of(bucket);
-        sender.target.fetcher.fetch(database, &keys, &mut |fetched| {
+        measured.extend(sender.target.fetcher.measure(database, &large)?);
+        sender.target.fetcher.fetch_measured(database, measured, &mut |fetched| {
             match fetched {
                 Fetched::Record(Record::Piece(piece)) => {
                     found

@@ -48,7 +48,7 @@ class Copy:
                 connection.request(method, path, body and json.dumps(body), {"Content-Type": "application/json"})
                 response = connection.getresponse()
                 text = response.read()
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 connection.close()
                 return None
             assert response.status in (200, 429, 503, 504), (path, response.status, text)

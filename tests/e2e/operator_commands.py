@@ -34,7 +34,8 @@ def redis(names: str) -> list[str]:
 
 EXEMPT = {
     "It only reads.": tool(
-        """audit, backup list, backup status, blob get, blob list, blob sample, blob status, bucket list, ca show,
+        """audit, backup export, backup list, backup status, blob get, blob list, blob sample, blob status,
+        bucket list, ca show,
         completions, config, conflicts list, conflicts show, credits balances, explain, federation status, get, health,
         history, layout plan, layout show, layout watch, log checkpoint, log get, log key, log list, log prove,
         log verify, man, names get, names inspect, names list, queue stats, status, token list, top,

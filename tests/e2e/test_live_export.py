@@ -117,7 +117,9 @@ def test_files_have_each_transaction_whole(server, tmp_path, shards):
             bucket.run("export", tmp_path / "export.rdb")
             port = str(bucket.node.redis_port)
             subprocess.run(["redis-cli", "-p", port, "--rdb", tmp_path / "sync.rdb"], check=True, capture_output=True)
-        expected = {key: value for key, value in contents(bucket.client).items() if key.decode("latin1") not in ACCOUNTS}
+        expected = {
+            key: value for key, value in contents(bucket.client).items() if key.decode("latin1") not in ACCOUNTS
+        }
         for name, database in (("export.rdb", 0), ("sync.rdb", bucket.number)):
             loaded = client(server("redis-8.8", "--databases", "64", snapshot=tmp_path / name).port, database)
             assert total(loaded) == 0 and loaded.delete(*ACCOUNTS) > 0
@@ -136,7 +138,7 @@ def test_user_of_some_keys_learns_that_writers_may_have_torn_the_file(node, tmp_
 
 
 def test_backup_becomes_an_rdb_file_without_a_cluster(server, tmp_path):
-    with running(1) as cluster:
+    with running(1, "--default-preset", "strong", "--databases", "16") as cluster:
         (node,) = cluster.nodes
         buckets = [Bucket(node, "strong", "--set", "shards=2"), Bucket(node, "durable")]
         for bucket in buckets:
@@ -315,7 +317,10 @@ def test_unsuitable_targets_get_the_next_step(node, server):
     replica.do("REPLICAOF", "127.0.0.1", server("valkey-9.1").port)
     locked.do("CONFIG", "SET", "requirepass", "secret")
     for target, advice in [
-        (server("valkey-9.1", "--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"), "maxmemory-policy noeviction"),
+        (
+            server("valkey-9.1", "--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"),
+            "maxmemory-policy noeviction",
+        ),
         (server("valkey-9.1", "--cluster-enabled", "yes", "--cluster-port", str(free_port())), "is a cluster"),
         (locked, "--target-password-file"),
         (replica, "is a replica"),

@@ -131,7 +131,8 @@ impl Shards for &RefCell<Model> {
                 postcard::to_vec(&SavedPage { records, next: later.next().map(|((next, _), _)| *next) })
             }
             SnapshotStep::Log { shard, after } => {
-                postcard::to_vec(&model.shards[usize::from(shard)].log[after.index as usize..][..1])
+                let later = &model.shards[usize::from(shard)].log[after.index as usize..];
+                postcard::to_vec(&later[..later.len().min(3)])
             }
         };
         Ok(answer.unwrap().into())
@@ -196,8 +197,8 @@ fn each_moment_has_all_of_a_transfer_or_none() {
     for seed in 0..60 {
         assert!(is_always_whole(seed), "seed {seed}");
     }
-    for bug in ["RestoreIgnoresPrepared", "SnapshotSkipsPassTime"] {
-        let _planted = Bug(bug).plant();
-        assert!(!(0..60).all(is_always_whole), "{bug}");
+    for bug in [Bug("RestoreIgnoresPrepared"), Bug("SnapshotSkipsPassTime")] {
+        let _planted = bug.plant();
+        assert!(!(0..60).all(is_always_whole), "{}", bug.0);
     }
 }

@@ -133,7 +133,8 @@ impl Shard {
             words.first().expect("a name").to_lowercase(),
             words.iter().map(|word| Bytes::from(word.to_string())).collect::<Vec<_>>(),
         );
-        let handler = Handler::named(&name).expect("a command");
+        let subcommand = || format!("{name}|{}", words[1].to_ascii_lowercase().escape_ascii());
+        let handler = Handler::named(&name).or_else(|| Handler::named(&subcommand())).expect("a command");
         let mut reply = Vec::new();
         let ran = self.transact(|keys| {
             handler.run(keys, &words, &Client::default(), &mut Effects::default(), &mut reply)

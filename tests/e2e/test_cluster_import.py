@@ -2,10 +2,10 @@
 
 import pytest
 import redis
-from test_live_import import Following
 
 from conftest import free_port, wait_until
 from sources import LIBRARY, PROGRAMS, Bucket, contents, fill, servers
+from test_live_import import Following
 
 
 class RedisCluster:

@@ -5,10 +5,10 @@ import subprocess
 
 import pytest
 import redis
-from test_live_import import Following
 
 from conftest import Node, free_port, slipring, wait_until
 from sources import Bucket, client, contents, fill, servers
+from test_live_import import Following
 
 
 @pytest.fixture(scope="module")

@@ -209,7 +209,7 @@ enum Command {
     /// Write the keys of buckets as JSON lines, as an RDB file, or into a running Redis.
     ///
     /// Clients go on, and the export has one moment of the strong buckets. With --follow, the running server gets each later change
-    /// too, so that clients can switch to it within a second.
+    /// too, until the clients switch to it.
     Export(transfer::Export),
     /// Manage users, their permissions and their tokens.
     #[command(subcommand)]

@@ -224,6 +224,22 @@ def test_flushes_and_expiry_reach_the_target(node, server, shards):
     assert target.do("KEYS", "*") == [b"after"]
 
 
+def test_keys_of_a_rule_and_scripts_reach_a_target_with_a_login(node, server):
+    bucket, target = Bucket(node, "strong", "--set", "shards=4", "--set", "together=bull:*:"), server("valkey-9.1")
+    target.do("ACL", "SETUSER", "mover", "on", ">secret", "~*", "+@all", "-@admin")
+    bucket.do("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+    bucket.do("RPUSH", "bull:mail:wait", *range(2000))
+    bucket.do("MSET", "bull:mail:id", 1, "other", 2)
+    url = f"redis://mover:secret@127.0.0.1:{target.port}"
+    with Exporting(node, url, "--bucket", bucket.name) as export:
+        export.expect("following")
+        script = "redis.call('LMOVE', KEYS[1], KEYS[2], 'RIGHT', 'LEFT') return redis.call('INCR', KEYS[3])"
+        assert bucket.do("EVAL", script, 3, "bull:mail:wait", "bull:mail:active", "other") == 3
+        bucket.do("DEL", "bull:mail:id")
+        assert export.switch_over()["ok"]
+    assert contents(target.client) == contents(bucket.client)
+
+
 def test_export_outlasts_its_target_a_split_and_new_databases(server):
     with running(1, "--default-preset", "strong", "--databases", "16") as cluster:
         (node,) = cluster.nodes

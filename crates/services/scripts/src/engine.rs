@@ -1,6 +1,7 @@
 //! The Lua state of a thread, with its compiled chunks.
 //!
-//! A run takes the state out of its thread and puts it back at the end. So a panic, a stop or a large run drops it.
+//! A run takes the state out of its thread and puts it back at the end. So a panic, a lack of memory or a large run
+//! drops it. A stop by the host does not: each script that meets a key of another shard has one, and a new state takes milliseconds.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -32,6 +33,14 @@ static KEPT_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// Limits the memory of the large Lua states that all threads of this process keep between runs.
 pub fn limit_idle_states(bytes: usize) {
     KEPT_BYTES_MAX.store(bytes, Ordering::Relaxed);
+}
+
+#[cfg(test)]
+pub(crate) fn has_idle_state() -> bool {
+    let engine = IDLE.take();
+    let has_one = engine.is_some();
+    IDLE.set(engine);
+    has_one
 }
 
 /// The text of an error is cut to this length.
@@ -80,7 +89,8 @@ impl Engine {
     pub(crate) fn with<T>(task: impl FnOnce(&mut Self) -> T) -> T {
         let mut engine = IDLE.take().unwrap_or_else(|| Box::new(Self::new().expect("the prelude is valid")));
         let result = task(&mut engine);
-        if engine.run.stop.get().is_none() && !engine.run.has_huge_values() && engine.try_keep() {
+        let is_sound = matches!(engine.run.stop.take(), None | Some(Stopped::Interrupted));
+        if is_sound && !engine.run.has_huge_values() && engine.try_keep() {
             IDLE.set(Some(engine));
         }
         result

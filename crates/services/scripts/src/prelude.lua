@@ -284,8 +284,9 @@ end
 -- The top level of a library sees few globals. Its functions share its environment, but see all globals.
 local function enter(entry, body, keys, arguments)
   library_metatable.__index = entry == TOP_LEVEL and loading or G
+  -- A stop may have kept the last run from leaving.
+  if entry == SCRIPT then G.KEYS, G.ARGV = keys, arguments else G.KEYS, G.ARGV = nil, nil end
   if entry == FUNCTION then return leave(xpcall(function() return body(keys, arguments) end, report)) end
-  if entry == SCRIPT then G.KEYS, G.ARGV = keys, arguments end
   return leave(xpcall(body, report))
 end
 

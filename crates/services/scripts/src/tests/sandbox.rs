@@ -66,6 +66,17 @@ fn stop_in_a_command_cannot_be_caught() {
 }
 
 #[test]
+fn state_outlasts_a_stop_by_the_host() {
+    // The hook can strike at any instruction after the stop.
+    for delay in 0..100 {
+        let source = format!("for i = 1, {delay} do end pcall(redis.call, 'stop') while true do end");
+        assert_eq!(run(&source), Err(Stopped::Interrupted));
+        assert!(crate::engine::has_idle_state());
+        assert_eq!(run("return redis.call('ping')").unwrap(), "+PONG|");
+    }
+}
+
+#[test]
 fn run_stays_within_the_grant_of_its_host() {
     let within =
         |source, budget| run_with(source, &[], &mut TestHost { budget: Some(budget), ..TestHost::default() });

@@ -97,6 +97,22 @@ def test_rules_change_while_clients_write_and_delete(cluster, tmp_path):
     assert contents(client(node, "other-rules")) == expected()
 
 
+@pytest.mark.parametrize("asks", [["SCAN"], ["EVAL", "return redis.call('SCAN', unpack(ARGV))", 0]])
+def test_scan_misses_no_key_that_a_change_of_the_rules_moves(cluster, asks):
+    name = f"scanned-{len(asks)}"
+    wire = connect(cluster.nodes[1], strong.create(cluster, name, "shards=1"))
+    keys = {f"bull:{queue}:{job}".encode() for queue in range(30) for job in range(10)}
+    assert wire.ask("MSET", *(word for key in keys for word in (key, 1))) == OK
+    for rules in ["bull:*:", ""]:
+        cursor, found = wire.ask(*asks, 0, "COUNT", 150)
+        assert cursor != b"0"
+        convert(cluster.nodes[0], name, f"together={rules}")
+        while cursor != b"0":
+            cursor, page = wire.ask(*asks, cursor, "COUNT", 50)
+            found += page
+        assert set(found) == keys
+
+
 def test_cluster_client_finds_keys_that_a_rule_has_moved():
     with running(3) as cluster:
         convert(cluster.nodes[0], "default", "consistency=strong", "shards=4", "together=bull:*:")

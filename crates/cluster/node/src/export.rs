@@ -2,8 +2,9 @@
 
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::bucket::OnFull;
-use slipring_model::{BucketId, Cursor, Error, ErrorKind, Position, record_name};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, Position, Together, record_name};
 use slipring_requests::{Region, ScanPage};
+use slipring_ring::GROWTH_LEVEL;
 use slipring_tasks::Boxed;
 use slipring_wire::SavedPage;
 
@@ -84,15 +85,16 @@ impl<'n> Internals<'n> {
             }
             let now_ms = self.node.wall_ms();
             let mut names = Vec::new();
-            let mut next = Some(cursor.position());
+            let begun = cursor.block(Together::NONE, self.node.layout().has_used(GROWTH_LEVEL));
+            let mut next = Some(*begun.start());
             // A cursor is coarser than a position, so a page must pass all positions of its own cursor.
-            while let Some(from) = next.filter(|from| *from <= cursor.last_position()) {
+            while let Some(from) = next.filter(|from| from <= begun.end()) {
                 let page = self.node.running.repair.backup().page(bucket, from).await?;
                 let live = page.records.into_iter().filter(|record| record.is_live(now_ms));
                 names.extend(live.map(|record| record.name).filter(|name| !record_name::is_cell(name)));
                 next = page.next;
             }
-            let next = next.map(Cursor::of);
+            let next = next.map(|next| Cursor::of_block(next, Together::NONE));
             let mut keys = Vec::new();
             for name in names {
                 let position = Position::of(&name);

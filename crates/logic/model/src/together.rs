@@ -54,6 +54,13 @@ impl Together {
         self.0.is_none()
     }
 
+    /// A hash of the rules, for the cursors of scans. It is 0 only without rules.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn stamp(&self) -> u16 {
+        self.0.as_ref().map_or(0, |rules| (xxhash_rust::xxh3::xxh3_64(rules.text.as_bytes()) as u16).max(1))
+    }
+
     /// The slot in which the bucket stores a key.
     #[must_use]
     #[inline]

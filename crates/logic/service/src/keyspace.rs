@@ -307,7 +307,7 @@ impl<'s> Keyspace<'s> {
         let (mut keys, next) = self.source.keys(from)?;
         let state = self.state.borrow();
         let is_within = |key: &Bytes| {
-            let position = self.position(key);
+            let position = self.together.position(key);
             from <= position && next.is_none_or(|next| position < next)
         };
         keys.retain(|key| state.keys.number_of(key).is_none());
@@ -316,9 +316,9 @@ impl<'s> Keyspace<'s> {
         Ok((keys, next))
     }
 
-    /// The position of a key. Scans list keys in this order.
-    pub fn position(&self, key: &[u8]) -> Position {
-        self.together.position(key)
+    /// The rules that give each key its position. Scans list keys in that order.
+    pub fn together(&self) -> &'s Together {
+        self.together
     }
 
     #[inline]
@@ -489,7 +489,7 @@ impl<'s> Keyspace<'s> {
     fn note_use(&self, key: &Bytes, entry: &mut Entry) {
         entry.used_by = self.using_command.get();
         if entry.header.is_some() && !self.merges {
-            let position = entry.record.map_or_else(|| self.position(key), |record| record.position);
+            let position = entry.record.map_or_else(|| self.together.position(key), |record| record.position);
             self.source.note_use(position);
         }
     }

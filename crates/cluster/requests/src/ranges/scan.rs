@@ -3,7 +3,7 @@
 //! If partitions hold few keys, the scan reads more and more partitions at the same time. So it fills a page quickly
 //! even then.
 //!
-//! Invariant: a page ends between two cells, so all keys of one cell are on the same page.
+//! Invariant: a page ends between two [blocks](Position::block), so all keys of one block are on the same page.
 
 mod quorum;
 
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, NodeId, Position, limits};
 use slipring_replica::{BucketView, View};
+use slipring_ring::GROWTH_LEVEL;
 use slipring_tasks::Boxed;
 use slipring_wire::{Keys, Scan};
 
@@ -59,8 +60,8 @@ struct Walk<'a> {
 }
 
 impl Ranges {
-    /// Returns about `count` keys of a region of whole cells, from `cursor` on. It returns at most twice as many,
-    /// except if they belong to one cell. The page shows each write and deletion that a read with `read_acks` would see.
+    /// Returns about `count` keys of a region of whole blocks, from `cursor` on. It returns at most twice as many,
+    /// except if they belong to one block. The page shows each write and deletion that a read with `read_acks` would see.
     ///
     /// # Errors
     /// - `Unavailable`: too few replicas of a partition answer. Continue with the same cursor.
@@ -98,7 +99,9 @@ impl Ranges {
     ) -> Result<ScanPage, Error> {
         let view = self.local.view();
         let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
-        let at = region.from(cursor.position()).map(|rest| *rest.start());
+        let together = &bucket.bucket.policy.together;
+        let begun = cursor.block(together, view.layout.has_used(GROWTH_LEVEL));
+        let at = region.from(*begun.start()).map(|rest| *rest.start());
         let mut walk =
             Walk { ranges: self, view: &view, bucket, region, read_acks, at, keys: Vec::new(), bytes: 0 };
         let filled = walk.fill(count.clamp(1, limits::SCAN_KEYS_MAX)).await;
@@ -106,8 +109,9 @@ impl Ranges {
         if walk.at == at {
             filled?;
         }
-        walk.finish_cell(cursor).await?;
-        Ok(ScanPage { keys: walk.keys, cursor: walk.at.map_or(Cursor::START, Cursor::of) })
+        walk.finish_block(begun).await?;
+        let cursor = walk.at.map_or(Cursor::START, |at| Cursor::of_block(at, together));
+        Ok(ScanPage { keys: walk.keys, cursor })
     }
 
     /// Reads a range of one partition.
@@ -229,12 +233,12 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Reads the rest of the cell in which the page ends, if a part of it was read. A cursor can only name whole cells.
-    async fn finish_cell(&mut self, begun: Cursor) -> Result<(), Error> {
+    /// Reads the rest of the block in which the page ends, if a part of it was read. A cursor can only name whole blocks.
+    async fn finish_block(&mut self, begun: RangeInclusive<Position>) -> Result<(), Error> {
         let together = &self.bucket.bucket.policy.together;
-        let last = self.keys.last().map_or(begun, |key| Cursor::of(together.position(key)));
-        while let Some(at) = self.at.filter(|at| is_within(*at, begun) || is_within(*at, last)) {
-            let rest = at..=Cursor::of(at).last_position();
+        let last = self.keys.last().map_or(begun.clone(), |key| together.position(key).block());
+        while let Some(at) = self.at.filter(|at| is_within(*at, &begun) || is_within(*at, &last)) {
+            let rest = at..=*at.block().end();
             let piece = self
                 .ranges
                 .read_range(self.read_acks, self.view, self.bucket, rest, limits::PAGE_RECORDS_MAX)
@@ -258,9 +262,9 @@ impl Walk<'_> {
     }
 }
 
-/// Whether a position is in a cell, but after the cell's first position.
-fn is_within(position: Position, cell: Cursor) -> bool {
-    Cursor::of(position) == cell && position != cell.position()
+/// Whether a position is in a block, but after its first position.
+fn is_within(position: Position, block: &RangeInclusive<Position>) -> bool {
+    block.contains(&position) && position != *block.start()
 }
 
 #[cfg(test)]
@@ -268,9 +272,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cell_is_finished_only_if_it_was_begun() {
-        let cell = Cursor::of(Position(4_096));
-        assert!(is_within(Position(4_097), cell) && is_within(cell.last_position(), cell));
-        assert!(!is_within(Position(4_096), cell) && !is_within(Position(6_144), cell));
+    fn block_is_finished_only_if_it_was_begun() {
+        let block = Position(1 << 40).block();
+        assert!(is_within(Position(block.start().0 + 1), &block) && is_within(*block.end(), &block));
+        assert!(!is_within(*block.start(), &block) && !is_within(Position(block.end().0 + 1), &block));
     }
 }

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, argument, word};
 use crate::reply::error_text;
-use crate::server::masters::block_of;
 use crate::session::Handler::Wait;
 use crate::session::{Session, View};
 use crate::spec::flags::{
@@ -241,27 +240,12 @@ struct Page {
 
 /// Reads a page of the slots with which the scan of a cluster client began.
 async fn page_of_slots(session: &Session, cursor: Cursor, filter: &Filter) -> Result<Page, Error> {
-    let Some(scan) = session.server.masters.scan_at(cursor, session.region()) else {
-        let message = "invalid cursor; it is that of another master, or this node has other slots now: reload the list of \
+    let Some(scan) = session.server.masters.scan_at(cursor, session.region(), &session.rules.together) else {
+        let message = "invalid cursor; it is that of another master, or this node has other slots or keys now: reload the list of \
                        masters, and scan each from cursor 0";
         return Err(Error::new(ErrorKind::Invalid, message));
     };
-    let mut keys = Vec::new();
-    let mut reached = scan.from;
-    loop {
-        let (more, next) = read_keys(session, &scan.region, reached, filter).await?;
-        keys.extend(more);
-        reached = next;
-        if reached.is_start() {
-            break;
-        }
-        let block = block_of(reached);
-        if block > scan.from {
-            // The next page begins with this block.
-            keys.retain(|key| session.rules.together.position(key) < block.position());
-            break;
-        }
-    }
+    let (keys, reached) = read_keys(session, &scan.region, scan.from, filter).await?;
     Ok(Page { keys, cursor: scan.cursor_at(reached) })
 }
 
@@ -343,6 +327,11 @@ fn keys<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
             }
         }
         session.count_values(0);
+        // After a change of `together`, the scan has begun again.
+        if session.node.layout().conversions().current_id(session.bucket) != session.bucket {
+            found.sort_unstable();
+            found.dedup();
+        }
         session.writer.array(found.len());
         for key in found {
             session.writer.bulk(&key);
@@ -357,7 +346,7 @@ fn randomkey<'s>(session: &'s mut Session, _command: &'s Command) -> BoxFuture<'
         let caller = session.choices.login.limited();
         let count = if caller.is_some() { limits::PAGE_RECORDS_MAX } else { 1 };
         let is_visible = |key: &&Bytes| caller.as_ref().is_none_or(|caller| caller.sees(session.bucket, key));
-        let start = Cursor::of(Position(fastrand::u64(..)));
+        let start = Cursor::of_block(Position(fastrand::u64(..)), &session.rules.together);
         for mut cursor in [start, Cursor::START] {
             loop {
                 match session

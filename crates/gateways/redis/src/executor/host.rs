@@ -209,7 +209,7 @@ impl Host<'_> {
         while let Some(from) = next.filter(|from| from.slot() == slot) {
             let mut page;
             (page, next) = self.keys.keys(from)?;
-            page.retain(|key| self.keys.position(key).slot() == slot && is_visible(key));
+            page.retain(|key| self.keys.together().slot(key) == slot && is_visible(key));
             // The reply has a second copy.
             self.keys.hold_for_command(2 * traced_bytes(&page))?;
             found.append(&mut page);

@@ -9,14 +9,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use parking_lot::Mutex;
-use slipring_model::{Cursor, NodeId, Position};
+use slipring_model::{Cursor, NodeId, Position, Together};
 use slipring_node::{Node, Presence, Region};
 use tokio::time::Instant;
 
 use crate::slots::SlotTable;
 
-/// The lowest bits of a cursor, which name its region.
-const TAG_BITS: u32 = 16;
 /// The node remembers so many regions in which scans have begun.
 const REGIONS_MAX: usize = 64;
 
@@ -74,10 +72,10 @@ impl Masters {
 
     /// The scan that a client's cursor begins or continues. `own` has the present slots of this node.
     ///
-    /// `None` if the scan began with other slots, and this node does not know them.
-    pub(crate) fn scan_at(&self, cursor: Cursor, own: Region) -> Option<SlotScan> {
+    /// `None` if the scan began with other slots, and this node does not know them, or under other rules.
+    pub(crate) fn scan_at(&self, cursor: Cursor, own: Region, together: &Together) -> Option<SlotScan> {
         let own_tag = tag_of(&own);
-        let tag = if cursor.is_start() { own_tag } else { cursor.number() as u16 };
+        let tag = if cursor.is_start() { own_tag } else { cursor.stamp() ^ together.stamp() };
         let mut regions = self.regions.lock();
         if tag == own_tag {
             regions.retain(|(known, _)| *known != tag);
@@ -85,14 +83,14 @@ impl Masters {
             regions.truncate(REGIONS_MAX);
         }
         let (_, region) = regions.iter().find(|(known, _)| *known == tag)?;
-        Some(SlotScan { region: region.clone(), from: block_of(cursor), tag })
+        let from = if cursor.is_start() { cursor } else { cursor.stamped(tag) };
+        Some(SlotScan { region: region.clone(), from, tag })
     }
 }
 
-/// One page of a scan on the cluster port. To make room for the tag, its cursors stop only between *blocks* of cells.
+/// One page of a scan on the cluster port. Its cursors have the tag of the region as a further stamp.
 pub(crate) struct SlotScan {
     pub(crate) region: Region,
-    /// The start of a block.
     pub(crate) from: Cursor,
     tag: u16,
 }
@@ -100,13 +98,8 @@ pub(crate) struct SlotScan {
 impl SlotScan {
     /// The cursor for the client if the page has been read up to `reached`.
     pub(crate) fn cursor_at(&self, reached: Cursor) -> u64 {
-        if reached.is_start() { 0 } else { block_of(reached).number() | u64::from(self.tag) }
+        if reached.is_start() { 0 } else { reached.stamped(self.tag).number() }
     }
-}
-
-/// The first cell of the block that contains a cell.
-pub(crate) fn block_of(cursor: Cursor) -> Cursor {
-    Cursor::new(cursor.number() >> TAG_BITS << TAG_BITS).expect("a lower number is a cursor too")
 }
 
 /// A hash of a region that a restart does not change.
@@ -144,17 +137,19 @@ mod tests {
     #[test]
     fn scan_keeps_the_slots_with_which_it_began() {
         let [wide, narrow] = [0..=16_383, 0..=99].map(|slots| Region::of_slots([slots]));
+        let rules = &"bull:*:".parse().expect("a rule");
         let masters = Masters::default();
-        let first = masters.scan_at(Cursor::START, wide.clone()).expect("a new scan");
-        let reached = Cursor::of(Slot(7).start());
+        let first = masters.scan_at(Cursor::START, wide.clone(), rules).expect("a new scan");
+        let reached = Cursor::of_block(Slot(7).start(), rules);
         let cursor = Cursor::new(first.cursor_at(reached)).expect("a cursor");
 
-        let next = masters.scan_at(cursor, narrow.clone()).expect("a known scan");
+        let next = masters.scan_at(cursor, narrow.clone(), rules).expect("a known scan");
         assert_eq!((&next.region, next.from), (&wide, reached));
         assert_eq!(next.cursor_at(Cursor::START), 0);
 
         let restarted = Masters::default();
-        assert!(restarted.scan_at(cursor, narrow).is_none());
-        assert!(restarted.scan_at(cursor, wide).is_some());
+        assert!(restarted.scan_at(cursor, narrow, rules).is_none());
+        assert!(restarted.scan_at(cursor, wide.clone(), rules).is_some());
+        assert!(restarted.scan_at(cursor, wide, Together::NONE).is_none());
     }
 }

@@ -103,7 +103,7 @@ impl Keyspace<'_> {
         if let Some(entry) = keys.get_mut(key).filter(|entry| entry.home.is_none() && !entry.lacks_home)
             && self.source.has_objects()
         {
-            entry.set_home(Some(Home::new(self.position(key), self.source.revision(), *objects)));
+            entry.set_home(Some(Home::new(self.together.position(key), self.source.revision(), *objects)));
             *objects += 1;
         }
     }

@@ -100,7 +100,8 @@ pub(super) fn keys(call: &mut Call<'_>) -> Done {
             call.out.count(found.len());
         }
         _ => {
-            let (mut cursor, mut key) = (Cursor::of(Position(call.keys.draw())), None);
+            let (mut cursor, mut key) =
+                (Cursor::of_block(Position(call.keys.draw()), call.keys.together()), None);
             let mut ends = 0;
             scan.count = 1;
             while key.is_none() && ends < 2 {
@@ -133,15 +134,18 @@ fn find_keys(
     scan: &mut Scan,
     is_visible: &dyn Fn(&[u8]) -> bool,
 ) -> Done<(Vec<Bytes>, Cursor)> {
-    let (mut found, mut seen, mut from) = (Vec::new(), 0, Some(cursor.position()));
+    let together = call.keys.together();
+    // Both stamps and packed pages begin when the upgrade has finished.
+    let begun = cursor.block(together, call.keys.packs_collections());
+    let (mut found, mut seen, mut from) = (Vec::new(), 0, Some(*begun.start()));
     let is_on_server = call.client.is_on_server.unwrap_or(&|_| true);
     // A cursor names a range of positions, so a page cannot end within one.
     let mut end = None::<Cursor>;
     while let Some(position) = from {
         let (mut keys, next) = call.keys.keys(position)?;
-        keys.sort_by_cached_key(|key| call.keys.position(key));
+        keys.sort_by_cached_key(|key| together.position(key));
         for key in keys {
-            let own = Cursor::of(call.keys.position(&key));
+            let own = Cursor::of_block(together.position(&key), together);
             if end.is_some_and(|end| end != own) {
                 return Ok((found, own));
             }

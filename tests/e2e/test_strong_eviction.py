@@ -270,6 +270,16 @@ def test_large_values_in_many_shards_leave_oldest_first(alone):
     assert sorted(db.keys()) == [b"large:%02d" % number for number in range(16, 24)]
 
 
+def test_transaction_that_needs_several_runs_uses_each_key_once(alone):
+    _, db = limited(alone, "allkeys-lfu", "shards=4", max_bytes=4 * MIB)
+    keys = [f"key:{number}" for number in range(40)]
+    db.mset(dict.fromkeys(keys, "value"))
+    db.hset("large", mapping={field: "x" * 100 for field in range(3000)})
+    with db.pipeline() as transaction:
+        assert len(transaction.mget(keys).hgetall("large").execute()[1]) == 3000
+    assert max(each(db, "key", 40, "OBJECT FREQ")) == 6
+
+
 def test_inspection_is_no_use_of_a_key(alone):
     name, db = limited(alone, "allkeys-lfu", "shards=4")
     keys = [f"key:{number}" for number in range(8)]

@@ -6,6 +6,8 @@
 //!
 //! Invariant: after a rejection, each request runs alone. So none is rejected for another.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use slipring_model::{Error, Moment, Position, Together};
 use slipring_replica::fetched::Wanted;
@@ -90,6 +92,12 @@ impl Group {
 
     pub(crate) fn requests(&mut self) -> impl Iterator<Item = &mut Item> {
         self.0.iter_mut().flat_map(Member::requests)
+    }
+
+    /// The keys of its requests, if all are blind writes, which use no others.
+    pub(crate) fn blind_keys(&self) -> Option<BTreeSet<Target>> {
+        let needs = || self.0.iter().map(|member| &member.needs);
+        needs().all(|needs| needs.is_blind).then(|| needs().flat_map(|needs| &needs.keys).copied().collect())
     }
 
     /// The names that its requests will probably read, each once.

@@ -96,10 +96,14 @@ pub(crate) fn share(host: &ShardHost) {
     tables(&view).for_each(|(bucket, ..)| share_bucket(host, &view, bucket));
 }
 
-/// Sends the uses that a transaction across shards has noted, if eviction depends on them. Its leaders know none of them, and a busy
-/// cache may replace all its keys before the next round.
-pub(crate) fn share_after_transaction(host: &ShardHost, bucket: BucketId) {
+/// Notes the uses of a transaction across shards, and sends them if eviction depends on them. Its leaders know none of them, and a
+/// busy cache may replace all its keys before the next round.
+pub(crate) fn note_after_transaction(host: &ShardHost, bucket: BucketId, keys: &[Position], now_ms: u64) {
     let view = host.local.view();
+    let Some((_, uses)) = table(&view, bucket) else { return };
+    for key in keys {
+        uses.note(*key, now_ms, true);
+    }
     if evicts_by_uses(&view.layout, bucket) {
         share_bucket(host, &view, bucket);
     }

@@ -17,6 +17,7 @@ use slipring_ring::SplitStage;
 use slipring_service::Context;
 use slipring_service::ledger::ShardWrites;
 use slipring_tasks::{block_in_place, is_crowded};
+use tokio::sync::oneshot;
 
 use super::attempt::{Attempt, Committed, Failure, host_of};
 use super::moves;
@@ -28,8 +29,7 @@ use crate::uses;
 
 /// After its first miss, a run goes on for at most so many checks of its time, to find further ones.
 const GUESSING_CHECKS_MAX: u32 = 16 * 1024;
-/// A run may take so long on a worker, and may guess for at least so long. A script that is stopped loses the compiled scripts of its
-/// thread, so this must be enough to compile a large one.
+/// A run may take this long on a worker, and may guess for at least this long. That must be enough to compile a large script.
 const QUICK_RUN: Duration = Duration::from_millis(25);
 /// A group runs no further request after this time, or after so many changed bytes.
 const GROUP_TIME: Duration = Duration::from_millis(5);
@@ -59,6 +59,8 @@ pub(super) struct Transaction<'t> {
     attempts: u32,
     /// Whether a run has needed more than a moment.
     is_long: bool,
+    /// Dropped right before its first votes.
+    pub(super) before_votes: Option<oneshot::Sender<()>>,
 }
 
 /// Deletes all keys of all shards at once. Returns their number.
@@ -121,6 +123,7 @@ impl<'t> Transaction<'t> {
             stalls: host.local.peering.stalls.count(),
             attempts: 0,
             is_long: false,
+            before_votes: None,
         }
     }
 
@@ -135,10 +138,7 @@ impl<'t> Transaction<'t> {
         loop {
             let attempt = self.next_attempt().await?;
             match self.attempt(attempt, group).await {
-                Ok(committed) => {
-                    uses::share_after_transaction(self.host, self.first_shard().id.bucket);
-                    return Ok(committed);
-                }
+                Ok(committed) => return Ok(committed),
                 Err(Failure::Final(error)) => return Err(error),
                 // Only a further run can have an effect, and that run finds a kill.
                 Err(Failure::Aborted) => group.set_between_runs(true),
@@ -228,7 +228,18 @@ impl<'t> Transaction<'t> {
             Ok(mut divided) => {
                 moves::copy(&mut attempt, &mut divided, self.shards.len() as u8, || self.renew_deadline())
                     .await?;
-                attempt.commit(divided).await
+                if self.before_votes.take().is_some() {
+                    tokio::task::yield_now().await;
+                }
+                let now_ms = attempt.now_ms();
+                let committed = attempt.commit(divided).await?;
+                uses::note_after_transaction(
+                    self.host,
+                    self.first_shard().id.bucket,
+                    &fetched.take_uses(),
+                    now_ms,
+                );
+                Ok(committed)
             }
             Err(error) => attempt.commit(Divided::default()).await.and(Err(Failure::Final(error))),
         }
@@ -341,6 +352,8 @@ impl<'t> Transaction<'t> {
     ) -> Result<Divided, Error> {
         let local = &self.host.local;
         let view = local.view();
+        // The uses of an earlier run do not count.
+        fetched.take_uses();
         let mut workspace = Workspace::default();
         let (bucket, mut proposal) = self.propose(&view, fetched, now_ms, random, &mut workspace)?;
         let site = Site { requests: self.host.requests(), view: &view, bucket };

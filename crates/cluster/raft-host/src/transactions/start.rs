@@ -1,10 +1,13 @@
 //! Starts the transactions of this node's clients, alone or in [groups](crate::group), and answers them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::OptionFuture;
 use slipring_model::ErrorKind;
 use slipring_requests::Pipeline;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::attempt::{Committed, host_of};
 use super::run::Transaction;
@@ -12,6 +15,9 @@ use crate::group::{Group, Member};
 use crate::lanes::{Ended, LaneId};
 use crate::load::Counted;
 use crate::shard::{BucketShards, Shard};
+
+/// A committed transaction keeps its keys at most this much longer to share an entry.
+const END_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// Runs the first requests of a pipeline, and then resumes the others.
 pub(crate) fn begin(shards: BucketShards, pipeline: Box<Pipeline>) {
@@ -42,15 +48,29 @@ fn spawn(shards: &BucketShards, group: Group, lane: Option<LaneId>) {
     let shards = Arc::clone(shards);
     tasks.spawn("transaction across shards", async move {
         let (mut next, mut committed) = (Some(group), None);
+        let mut last_keys = None;
         while let Some(group) = next {
-            // The next group asks for its locks right behind the steps that free them.
-            let finishing = OptionFuture::from(committed.map(Committed::finish));
-            let (_, (own, ended)) = futures::join!(finishing, run(&shards, group));
+            let keys = group.blind_keys();
+            let is_apart = keys.as_ref().zip(last_keys).is_some_and(|(own, last)| own.is_disjoint(&last));
+            last_keys = keys;
+            let (before_votes, votes) = (is_apart && committed.is_some()).then(oneshot::channel).unzip();
+            let finishing = OptionFuture::from(committed.map(|committed| finish(committed, votes)));
+            let (_, (own, ended)) = futures::join!(finishing, run(&shards, group, before_votes));
             committed = own;
             next = lane.and_then(|lane| next_in(&shards, lane, ended));
         }
         OptionFuture::from(committed.map(Committed::finish)).await;
     });
+}
+
+/// Ends a transaction right before the next one of its lane asks for the same locks. If that one needs other keys, the end waits for
+/// its `votes` instead, so that each shard logs both in one entry.
+async fn finish(committed: Committed, votes: Option<oneshot::Receiver<()>>) {
+    if let Some(votes) = votes {
+        // The next transaction may wait for one of another node, which waits for these keys.
+        let _is_late = timeout(END_DELAY_MAX, votes).await;
+    }
+    committed.finish().await;
 }
 
 fn next_in(shards: &BucketShards, lane: LaneId, ended: Ended<Member>) -> Option<Group> {
@@ -61,11 +81,16 @@ fn next_in(shards: &BucketShards, lane: LaneId, ended: Ended<Member>) -> Option<
 }
 
 /// Returns the transaction if its participants must still store their writes.
-async fn run(shards: &BucketShards, mut group: Group) -> (Option<Committed>, Ended<Member>) {
+async fn run(
+    shards: &BucketShards,
+    mut group: Group,
+    before_votes: Option<oneshot::Sender<()>>,
+) -> (Option<Committed>, Ended<Member>) {
     let host = host_of(shards);
     let deadline = group.pipelines().map(Pipeline::deadline).min().unwrap_or_default();
     let mut transaction =
         Transaction::new(shards, deadline, group.pipelines().map(Pipeline::epoch).min().unwrap_or(0));
+    transaction.before_votes = before_votes;
     transaction.is_hurried =
         group.pipelines().any(|pipeline| pipeline.timeout() < host.local.timeouts.request);
     let result = transaction.run(&mut group).await;

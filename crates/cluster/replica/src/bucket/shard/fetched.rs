@@ -21,6 +21,8 @@ use guesses::Guesses;
 
 /// One run notes at most so many misses.
 const MISSES_MAX: usize = 64 * 1024;
+/// One run notes at most this many uses of keys.
+const USES_MAX: usize = 64 * 1024;
 /// The memory of a record besides its name and its bytes.
 const RECORD_BYTES: usize = 96;
 /// From so many rounds with a missing page of one collection on, its other pages are fetched too. Fewer suit a search in a tree.
@@ -107,6 +109,8 @@ pub struct Fetched {
     bytes: usize,
     missing: RefCell<BTreeSet<Wanted>>,
     guesses: Option<Guesses>,
+    /// The keys that the latest run has used. They count only if its result does.
+    uses: RefCell<Vec<Position>>,
 }
 
 struct CellListing {
@@ -163,6 +167,7 @@ impl Fetched {
             bytes: 0,
             missing: RefCell::default(),
             guesses: None,
+            uses: RefCell::default(),
         }
     }
 
@@ -176,6 +181,18 @@ impl Fetched {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn note_use(&self, key: Position) {
+        let mut uses = self.uses.borrow_mut();
+        if uses.len() < USES_MAX {
+            uses.push(key);
+        }
+    }
+
+    /// Returns the keys that were used since the last call, each as often as it was used.
+    pub fn take_uses(&self) -> Vec<Position> {
+        self.uses.take()
     }
 
     /// Adds the answers of a shard, which was at this revision then.

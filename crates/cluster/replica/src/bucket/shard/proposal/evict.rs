@@ -121,7 +121,10 @@ impl Proposal<'_> {
     /// Notes that a request uses the existing key at a position.
     #[inline]
     pub(super) fn note_use(&self, position: Position) {
-        self.bucket.uses.note(position, self.now_ms(), self.is_across_shards());
+        match self.base.fetched() {
+            Some(fetched) => fetched.note_use(position),
+            None => self.bucket.uses.note(position, self.now_ms(), false),
+        }
     }
 
     /// The numbers of the shard's stored keys, if they are known.

@@ -91,6 +91,7 @@ impl<E: Entity> Service for EntityService<E> {
     const BUCKET: Option<&'static str> = Some(E::NAME);
     const NEEDS: Consistency = Consistency::Linearizable;
     const HAS_ALARMS: bool = true;
+    const HAS_STATE_IN_PIECES: bool = true;
 
     fn access(&self, request: &Self::Request) -> Access {
         match request {

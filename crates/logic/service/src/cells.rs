@@ -97,6 +97,7 @@ struct Beside<'c> {
     writes_lock: bool,
     /// The name of the header, if the service has alarms.
     name: Option<Bytes>,
+    has_state_in_pieces: bool,
     others: Others<'c>,
     /// The names of those whose slot a rule decides, by the names that they would have without it.
     moved_names: BTreeMap<Bytes, Bytes>,
@@ -462,6 +463,10 @@ impl<'c> Cells<'c> {
     pub(crate) fn key(&self) -> Option<Bytes> {
         let name = self.beside.as_ref()?.name.as_ref()?;
         Some(Bytes::copy_from_slice(&record_name::key_of(name)))
+    }
+
+    pub(crate) fn has_state_in_pieces(&self) -> bool {
+        self.beside.as_ref().is_some_and(|beside| beside.has_state_in_pieces)
     }
 
     fn may_be_renewed(&self) -> bool {

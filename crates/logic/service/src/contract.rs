@@ -117,9 +117,14 @@ pub trait Service: Send + Sync + 'static {
 
     /// Whether the value of each key is an [`Envelope`], with an alarm and an outbox beside the state.
     ///
-    /// The service needs a [`BUCKET`](Self::BUCKET) and [`Consistency::Linearizable`]. That bucket splits by itself. Alarms and
-    /// outboxes rest in any other bucket, such as a restored copy.
+    /// The service needs a [`BUCKET`](Self::BUCKET) and [`Consistency::Linearizable`]. Alarms and outboxes rest in any other bucket,
+    /// such as a restored copy.
     const HAS_ALARMS: bool = false;
+
+    /// Whether an [`Envelope`] stores a state of over 16 KiB in the cells of its key, so that a write logs only the parts that it changes.
+    ///
+    /// The service must then use no cells itself, and keep the default [`footprint`](Self::footprint).
+    const HAS_STATE_IN_PIECES: bool = false;
 
     /// Reserved for the services of Slipring itself. Its type is not exported.
     const BUILT_IN: BuiltIn<Self::Request, Self::Response> = BuiltIn::NONE;
@@ -140,7 +145,7 @@ pub trait Service: Send + Sync + 'static {
     /// The footprint depends on the request alone, so a client chooses the subkeys of new cells.
     fn footprint(&self, request: &Self::Request) -> Footprint {
         let _ = request;
-        Footprint::Header
+        if Self::HAS_STATE_IN_PIECES { Footprint::All } else { Footprint::Header }
     }
 
     /// The query of a request that counts, ranks or pages through the cells of its key, besides its footprint.

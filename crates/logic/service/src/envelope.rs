@@ -1,11 +1,12 @@
 //! The value of a key whose service has alarms: its state, its alarm and its outbox. One write commits all three.
 //!
-//! The bytes are a mark, the time of the next work (8 bytes, big-endian), the agenda in postcard, and the state. To the
-//! rest of the node they are an ordinary value, so replicas, splits and backups need no knowledge of them.
+//! The bytes are a mark, the time of the next work (8 bytes, big-endian), the agenda and the numbers of the `pieces` in
+//! postcard, and the state unless pieces have it. To the rest of the node they are ordinary values, so replicas, splits and backups need no knowledge of them.
 //!
 //! Source: the transactional outbox, and the alarms of Durable Objects.
 
 mod agenda;
+mod pieces;
 pub mod waking;
 
 use std::borrow::Cow;
@@ -17,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use crate::{Cells, Context, IntoBytes};
 use agenda::{Agenda, Alarm};
 pub use agenda::{Enqueued, Publication};
+use pieces::Piece;
 
 /// Begins an envelope. The version of its format follows.
 const MARK: [u8; 4] = *b"\xffenv";
@@ -32,6 +34,8 @@ const STATE_BYTES_MAX: usize = limits::VALUE_BYTES_MAX / 2;
 pub struct Envelope<'c> {
     key: Bytes,
     state: Option<Cow<'c, [u8]>>,
+    /// The pieces of the stored state. `None` if the service keeps each state whole.
+    pieces: Option<Vec<Piece<'c>>>,
     agenda: Agenda,
     expires_at: Option<u64>,
     context: Context,
@@ -60,18 +64,24 @@ impl<'c> Envelope<'c> {
         let value = cells.value();
         let expires_at = value.as_ref().and_then(|value| value.expires_at);
         let bytes = value.map(|value| value.bytes).unwrap_or_default();
-        let (agenda, state_start) = split(&bytes).ok_or_else(|| {
-            let message = "this node cannot read the alarm and the outbox of the key; nothing was changed: upgrade the node, or \
-                           restore the key from a backup";
+        let unreadable = || {
+            let message = "this node cannot read the envelope of the key; nothing was changed: upgrade the node, or restore the \
+                           key from a backup";
             Error::new(ErrorKind::Internal, message)
-        })?;
+        };
+        let (agenda, numbers, state_start) = split(&bytes).ok_or_else(unreadable)?;
+        let pieces = pieces::load(cells, &numbers).ok_or_else(unreadable)?;
         let state = match bytes {
+            _ if !pieces.is_empty() => {
+                Cow::Owned(Vec::from_iter(pieces.iter().map(|piece| &*piece.bytes)).concat())
+            }
             Cow::Borrowed(bytes) => Cow::Borrowed(bytes.get(state_start..).unwrap_or_default()),
             Cow::Owned(mut bytes) => Cow::Owned(bytes.split_off(state_start)),
         };
         Ok(Self {
             key,
             state: Some(state).filter(|state| !state.is_empty()),
+            pieces: cells.has_state_in_pieces().then_some(pieces),
             had_effects: agenda.has_effects(),
             agenda,
             expires_at,
@@ -106,6 +116,7 @@ impl<'c> Envelope<'c> {
         self.state = None;
         self.agenda.alarm = None;
         self.expires_at = None;
+        self.pieces.iter_mut().for_each(Vec::clear);
         self.is_deleted = true;
         self.is_changed = true;
     }
@@ -189,12 +200,15 @@ impl<'c> Envelope<'c> {
         }
         let due_ms = self.agenda.due_ms();
         let state = self.state.as_deref().unwrap_or_default();
+        let numbers =
+            self.pieces.as_ref().map_or_else(Vec::new, |stored| pieces::store(cells, stored, state));
         if due_ms.is_some() || !state.is_empty() {
+            let state = if numbers.is_empty() { state } else { &[] };
             let mut value = Vec::with_capacity(state.len() + 64);
             value.extend(MARK);
             value.push(FORMAT);
             value.extend(due_ms.unwrap_or(u64::MAX).to_be_bytes());
-            postcard::to_extend(&self.agenda, &mut value).expect("an agenda is plain data");
+            postcard::to_extend(&(&self.agenda, numbers), &mut value).expect("an agenda is plain data");
             value.extend_from_slice(state);
             cells.put(value, self.expires_at);
         } else if !self.is_deleted {
@@ -203,12 +217,12 @@ impl<'c> Envelope<'c> {
     }
 }
 
-/// The agenda in a value, and the place of the state. `None` if the envelope is damaged or has a later format.
-fn split(value: &[u8]) -> Option<(Agenda, usize)> {
-    let Some(marked) = value.strip_prefix(&MARK) else { return Some((Agenda::default(), 0)) };
+/// The agenda in a value, the numbers of its pieces, and the place of the state. `None` if the envelope is damaged or has a later format.
+fn split(value: &[u8]) -> Option<(Agenda, Vec<u32>, usize)> {
+    let Some(marked) = value.strip_prefix(&MARK) else { return Some((Agenda::default(), Vec::new(), 0)) };
     let (_due, rest) = marked.strip_prefix(&[FORMAT])?.split_first_chunk::<8>()?;
-    let (agenda, state) = postcard::take_from_bytes(rest).ok()?;
-    Some((agenda, value.len() - state.len()))
+    let ((agenda, numbers), state) = postcard::take_from_bytes(rest).ok()?;
+    Some((agenda, numbers, value.len() - state.len()))
 }
 
 /// The Unix millisecond at which the envelope in a value next needs its leader. 0 means at once.

@@ -276,6 +276,37 @@ async fn requests_of_a_transaction_across_shards_send_distinct_messages() -> Out
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn small_change_of_a_large_state_logs_little_and_any_size_follows_any_other() -> Outcome {
+    let folder = tempfile::tempdir()?;
+    let mut random = fastrand::Rng::with_seed(1);
+    let text: String = std::iter::repeat_with(|| random.alphanumeric()).take(190_000).collect();
+    let node = Node::builder(folder.path()).entity::<Probe>().start().await?;
+    let probes = node.entities::<Probe>().await?;
+    for range in [0..190_000, 5..100_000, 0..10, 50_000..70_000, 0..0, 0..190_000] {
+        probes.write("ada", Command::Write(text[range.clone()].to_owned())).await?;
+        assert_eq!(probes.read("ada", ()).await?.text, text[range]);
+    }
+    let logged = metric(&node, "shard_entry_bytes");
+    probes.write("ada", arm(0, OnWake::Report)).await?;
+    assert_eq!(take(&node, "woken", 1).await?, ["ada"]);
+    assert!(metric(&node, "shard_entry_bytes") - logged < 20_000);
+    drop(probes);
+    node.shutdown().await?;
+
+    let node = Node::builder(folder.path()).entity::<Probe>().start().await?;
+    let probes = node.entities::<Probe>().await?;
+    assert_eq!(
+        probes.read("ada", ()).await?,
+        Probe { wakes: 1, on_wake: OnWake::Report, text: text.clone() }
+    );
+    probes.write("ada", arm(0, OnWake::Delete)).await?;
+    until("it is deleted", async || probes.read("ada", ()).await == Ok(Probe::default())).await;
+    probes.write("ada", Command::Write(text[..30_000].to_owned())).await?;
+    assert_eq!(probes.read("ada", ()).await?.text, text[..30_000]);
+    Ok(node.shutdown().await?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn http_and_grpc_reach_entities_whose_bucket_is_strong_and_splits() -> Outcome {
     let (node, _) = start().await?;
     let call =
@@ -290,7 +321,7 @@ async fn http_and_grpc_reach_entities_whose_bucket_is_strong_and_splits() -> Out
     assert_eq!(by_grpc.as_deref(), Ok(r#"{"reply":null}"#));
     let member = slipring_core::host::member(&node);
     let bucket = member.bucket_named("probes").ok_or("no bucket")?;
-    until("the bucket has shards=auto", async || member.layout().shard_bytes(bucket).is_some()).await;
+    assert!(member.layout().shard_bytes(bucket).is_some());
     Ok(node.shutdown().await?)
 }
 

@@ -128,7 +128,9 @@ impl Visit<'_> {
     async fn settle(&self, queue: &Bytes, messages: &[Outgoing]) {
         for batch in messages.chunks(BATCH_MAX) {
             let ids = batch.iter().map(|message| message.id.clone()).collect();
-            drop(self.ask(queue, Request::Settle(ids)).await);
+            if let Err(error) = self.ask(queue, Request::Settle(ids)).await {
+                warn_limited!(?queue, %error, "a queue keeps the ids of delivered messages for longer than needed");
+            }
         }
     }
 

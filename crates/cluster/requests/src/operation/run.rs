@@ -69,7 +69,7 @@ impl CellRunner<'_> {
         let execute = || {
             cells.follow(service);
             if const { S::HAS_ALARMS } {
-                cells.set_name(name);
+                cells.expect_envelope(name, S::HAS_STATE_IN_PIECES);
             }
             let access = match service.access(request) {
                 Access::BlindWrite if S::BUILT_IN.reads_in_blind_writes => Access::ReadModifyWrite,

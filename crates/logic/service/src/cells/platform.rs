@@ -61,9 +61,11 @@ impl<'c> Cells<'c> {
         self.rules = Some(rules);
     }
 
-    /// Notes the name of the header, for [`Envelope::key`](crate::Envelope::key).
-    pub fn set_name(&mut self, name: &Bytes) {
-        self.beside.get_or_insert_default().name = Some(name.clone());
+    /// Notes what an [`Envelope`](crate::Envelope) must know: the name of the header, and where its service keeps a large state.
+    pub fn expect_envelope(&mut self, name: &Bytes, has_state_in_pieces: bool) {
+        let beside = self.beside.get_or_insert_default();
+        beside.name = Some(name.clone());
+        beside.has_state_in_pieces = has_state_in_pieces;
     }
 
     /// See [`Cell::has_only_losers`].

@@ -89,6 +89,7 @@ impl<S: Service> Service for Waking<S> {
     const NAME: &'static str = S::NAME;
     const NEEDS: Consistency = Consistency::Linearizable;
     const HAS_ALARMS: bool = true;
+    const HAS_STATE_IN_PIECES: bool = S::HAS_STATE_IN_PIECES;
     const BUILT_IN: BuiltIn<Request<S>, Collected> = BuiltIn::PLAIN;
 
     fn access(&self, _request: &Request<S>) -> Access {

@@ -246,8 +246,15 @@ impl Proposal<'_> {
         scope: &Scope,
         before: usize,
     ) -> Result<(), Error> {
-        let mut names: Vec<Bytes> = std::iter::once(key).chain(&scope.names).cloned().collect();
+        self.load_once(records, surpluses, key.clone(), before)?;
+        let mut names = scope.names.clone();
         for header in &scope.whole {
+            // The first cell of a key marks its header, so most small keys need no scan.
+            if let Some(record) = records.get(header).and_then(|touched| touched.record.as_deref())
+                && decode(Some(record))?.cleared().is_none()
+            {
+                continue;
+            }
             match self.base.fetched() {
                 Some(fetched) => names.extend_from_slice(fetched.cells_of(header)),
                 None => {
@@ -267,20 +274,27 @@ impl Proposal<'_> {
         }
         // Each absent cell may access the disk.
         let _series = DiskSeries::begin();
-        for name in names {
-            if let Entry::Vacant(entry) = records.entry(name) {
-                let ServiceRecord { record, surplus } =
-                    self.load_for_service(Position::of(entry.key()), entry.key())?;
-                surpluses.extend(surplus.map(|surplus| (entry.key().clone(), surplus)));
-                if self.bytes_read - before > READ_BYTES_MAX {
-                    let message =
-                        "the keys of the transaction have more than 160 MiB; nothing was done, split it";
-                    return Err(Error::new(ErrorKind::Invalid, message));
-                }
-                self.memory.resize(self.bytes_read - before)?;
-                entry.insert(Touched { record, difference: None });
-            }
+        names.into_iter().try_for_each(|name| self.load_once(records, surpluses, name, before))
+    }
+
+    /// `before` is the number of bytes that the proposal had read before the transaction.
+    fn load_once(
+        &mut self,
+        records: &mut Records,
+        surpluses: &mut Vec<(Bytes, i64)>,
+        name: Bytes,
+        before: usize,
+    ) -> Result<(), Error> {
+        let Entry::Vacant(entry) = records.entry(name) else { return Ok(()) };
+        let ServiceRecord { record, surplus } =
+            self.load_for_service(Position::of(entry.key()), entry.key())?;
+        surpluses.extend(surplus.map(|surplus| (entry.key().clone(), surplus)));
+        if self.bytes_read - before > READ_BYTES_MAX {
+            let message = "the keys of the transaction have more than 160 MiB; nothing was done, split it";
+            return Err(Error::new(ErrorKind::Invalid, message));
         }
+        self.memory.resize(self.bytes_read - before)?;
+        entry.insert(Touched { record, difference: None });
         Ok(())
     }
 

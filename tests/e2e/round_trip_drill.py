@@ -10,7 +10,7 @@ import pytest
 
 import strong
 from applications import JOBS_PER_PHASE, Program, follower
-from conftest import PATIENCE, is_passing, wait_until
+from conftest import PATIENCE, is_passing, slipring, wait_until
 from exporting import Exporting
 from sources import client, contents, servers
 from strong_clients import strong_cluster, wait_until_led
@@ -141,8 +141,12 @@ def valkey(tmp_path):
         yield start("valkey-9.1")
 
 
-def test_queues_move_from_valkey_and_back_and_lose_no_job(valkey, tmp_path, record_property):
+@pytest.mark.parametrize("shards", ["auto", 8])
+def test_queues_move_from_valkey_and_back_and_lose_no_job(valkey, tmp_path, record_property, shards):
     with strong_cluster(3) as cluster, contextlib.ExitStack() as cleanup:
+        if shards != "auto":
+            slipring("bucket", "convert", "default", "--set", f"shards={shards}", "--wait", node=cluster.nodes[0])
+            wait_until_led(cluster)
         queues = [Queue(name, tmp_path, cleanup) for name in ("sidekiq", "bullmq")]
         move_to_slipring(queues, valkey, cluster)
         move_to_valkey(queues, cluster, valkey)

@@ -27,8 +27,8 @@ const SMALL_KEYS: u32 = 100_000;
 /// An export that has filled and compared its target, and now follows the changes.
 struct Following {
     process: Processes,
-    /// Reads all further output, so that the export never waits for its pipe. Returns the last line.
-    last_line: JoinHandle<Option<String>>,
+    /// Reads all further output, so that the export never waits for its pipe. Returns the last line, and its time.
+    last_line: JoinHandle<Option<(String, Instant)>>,
 }
 
 impl Following {
@@ -44,15 +44,18 @@ impl Following {
             BufReader::new(stdout.context("the export has no output")?).lines().map_while(Result::ok);
         let is_following = lines.any(|line| field(&line, "event") == "following");
         ensure!(is_following, "the export has ended before it followed the changes");
-        Ok(Self { process, last_line: std::thread::spawn(|| lines.last()) })
+        Ok(Self {
+            process,
+            last_line: std::thread::spawn(|| lines.map(|line| (line, Instant::now())).last()),
+        })
     }
 
     fn id(&self) -> Result<u32> {
         self.process.ids().next().context("the export does not run")
     }
 
-    /// Presses Ctrl-C. Returns the seconds until the export has ended.
-    fn switch_over(mut self) -> Result<f64> {
+    /// Presses Ctrl-C, and waits for the result.
+    fn switch_over(mut self) -> Result<Figures> {
         let id = Pid::from_raw(self.id()?.try_into()?).context("the export has no process ID")?;
         let began = Instant::now();
         kill_process(id, Signal::INT)?;
@@ -60,9 +63,12 @@ impl Following {
         let seconds = began.elapsed().as_secs_f64();
 
         let report = self.last_line.join().map_err(|_| anyhow!("the reader of the export has panicked"))?;
-        let report = report.unwrap_or_default();
+        let (report, reported_at) = report.context("the export has printed no result")?;
         ensure!(field(&report, "ok") == true, "the export has failed: {report}");
-        Ok(seconds)
+        let mut figures = Figures::default();
+        figures.add("result, s", reported_at.duration_since(began).as_secs_f64());
+        figures.add("exit, s", seconds);
+        Ok(figures)
     }
 }
 
@@ -92,7 +98,7 @@ pub(crate) fn live(server: &mut Server, size: Size) -> Result<Figures> {
     let cpu = export.process.cpu_seconds()? - cpu_before;
     figures.add("busy cores of the export", cpu / began.elapsed().as_secs_f64());
     figures.add("peak memory of the export, MB", peak_bytes(export.id()?)? / 1e6);
-    figures.add("switch, s", export.switch_over()?);
+    figures.add_step("switch", export.switch_over()?);
 
     let source_keys = server.endpoint.client()?.text(&["DBSIZE"])?;
     let target_keys = target.endpoint.client()?.text(&["DBSIZE"])?;

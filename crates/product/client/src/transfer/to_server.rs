@@ -91,6 +91,8 @@ struct Outcome {
     differences: Sample,
     /// Whether clients wrote to the cluster after the switch.
     is_overtaken: bool,
+    /// The system takes a second to free a large one, and the writers wait for the result.
+    _snapshot: Snapshot,
 }
 
 impl ToServer<'_> {
@@ -120,7 +122,7 @@ impl ToServer<'_> {
     }
 
     fn show(&self, outcome: &Outcome, time: Duration) -> anyhow::Result<()> {
-        let Outcome { names, other_buckets, report, differences, is_overtaken } = outcome;
+        let Outcome { names, other_buckets, report, differences, is_overtaken, .. } = outcome;
         let seconds = time.as_secs_f64();
         if self.is_json {
             let result = json!({
@@ -309,6 +311,7 @@ impl Attempt<'_, '_> {
             report,
             differences: self.comparison.differences,
             is_overtaken,
+            _snapshot: self.snapshot,
         };
         if self.run.options.accepts(&outcome) {
             self.sender.target.remove_cursor()?;

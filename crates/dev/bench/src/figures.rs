@@ -4,6 +4,7 @@ use std::fmt;
 
 /// The names of the figures that the summary of a run repeats.
 pub(crate) const CPU: &str = "CPU, µs/op";
+pub(crate) const RATE: &str = "rate, op/s";
 pub(crate) const ERRORS: &str = "errors";
 
 /// Values in the order of the report. Each name includes the unit.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::figures::{CPU, ERRORS, Figures};
+use crate::figures::{CPU, ERRORS, Figures, RATE};
 use crate::load::{CONNECTIONS, Clients, Done, Length, Load};
 use crate::processes::client_cpu_seconds;
 use crate::protocol::Operation;
@@ -77,7 +77,7 @@ pub(crate) fn cost(server: &Server, load: impl FnOnce() -> Result<Done>) -> Resu
     let operations = done.operations as f64;
     let mut figures = Figures::default();
     figures.add(CPU, cpu * 1e6 / operations);
-    figures.add("rate, op/s", operations / done.seconds);
+    figures.add(RATE, operations / done.seconds);
     if !done.latencies.is_empty() {
         figures.add("p50, ms", done.latency_ms(0.5));
         figures.add("p99, ms", done.latency_ms(0.99));

@@ -134,6 +134,18 @@ pub(crate) fn buckets(node: &Node) -> Result<Vec<Value>> {
     status.get("buckets").and_then(Value::as_array).cloned().context("the status has no buckets")
 }
 
+/// The status of one bucket.
+pub(crate) fn bucket(node: &Node, name: &str) -> Result<Value> {
+    let is_named = |bucket: &Value| bucket.get("name").is_some_and(|own| own == name);
+    buckets(node)?.into_iter().find(is_named).with_context(|| format!("there is no bucket {name}"))
+}
+
+/// Whether no data moves, and the shards of a bucket are not splitting.
+pub(crate) fn is_at_rest(nodes: &[Node], name: &str) -> Result<bool> {
+    let status = bucket(nodes.first().context("there is no node")?, name)?;
+    Ok(status.get("is_splitting") != Some(&Value::Bool(true)) && is_settled(nodes)?)
+}
+
 /// The sum of one metric over some nodes.
 pub(crate) fn metric<'n>(nodes: impl IntoIterator<Item = &'n Node>, name: &str) -> Result<f64> {
     let mut sum = 0.0;

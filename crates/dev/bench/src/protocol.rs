@@ -20,7 +20,7 @@ pub(crate) enum Operation {
     Set,
     /// The [`Template`] of a Redis command that only reads.
     Read(&'static str),
-    /// The [`Template`] of any other Redis command.
+    /// The [`Template`] of any other Redis command. Without a `WAIT`, it may have several commands.
     Write(&'static str),
 }
 
@@ -123,7 +123,7 @@ impl Protocol {
                         bail!("SELECT {database} was refused");
                     }
                 }
-                Box::new(Redis { replicas, template: Template::default() })
+                Box::new(Redis { replicas, commands: Vec::new() })
             }
             Self::Memcached => Box::<Memcached>::default(),
             Self::Http { bucket } => Box::new(Http::Bucket(bucket)),
@@ -153,17 +153,19 @@ pub(crate) fn random_value() -> [u8; VALUE_BYTES] {
 #[derive(Default)]
 struct Redis {
     replicas: u8,
-    template: Template,
+    commands: Vec<Template>,
 }
 
 impl Dialect for Redis {
     fn prepare(&mut self, operation: Operation, keys: u32) -> Result<()> {
-        self.template = Template::new(operation.command(), keys);
+        self.commands = Template::pipeline(operation.command(), keys);
         Ok(())
     }
 
     fn ask(&mut self, _: Operation, key: u32, output: &mut Vec<u8>) {
-        self.template.write(key, output);
+        for command in &self.commands {
+            command.write(key, output);
+        }
     }
 
     fn end_batch(&mut self, operation: Operation, output: &mut Vec<u8>) -> usize {
@@ -177,7 +179,7 @@ impl Dialect for Redis {
     fn read(&mut self, input: &[u8], _output: &mut Vec<u8>) -> Result<Option<Message>> {
         let mut bytes = 0;
         let mut error = None;
-        let mut missing = 1;
+        let mut missing = self.commands.len().max(1);
         while missing > 0 {
             let Some((line, end)) = input.get(bytes..).and_then(line) else { return Ok(None) };
             bytes += end;

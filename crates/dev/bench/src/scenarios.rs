@@ -2,6 +2,7 @@
 
 pub(crate) mod applications;
 pub(crate) mod archive;
+pub(crate) mod auto_shards;
 pub(crate) mod blobs;
 pub(crate) mod bounds;
 pub(crate) mod distant_backups;
@@ -13,6 +14,7 @@ pub(crate) mod growth;
 pub(crate) mod hit_rates;
 pub(crate) mod idle;
 pub(crate) mod instructions;
+pub(crate) mod jobs;
 pub(crate) mod lag;
 pub(crate) mod large_keys;
 pub(crate) mod moving;

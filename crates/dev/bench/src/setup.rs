@@ -39,6 +39,8 @@ pub(crate) enum Storage {
     SmallStrong,
     /// A strong bucket `default` with this number of shards.
     Sharded(u8),
+    /// A strong bucket `default` that has split into the most shards.
+    Grown,
 }
 
 /// How clients reach the data.
@@ -108,7 +110,12 @@ impl Storage {
     pub(crate) fn is_synced(self) -> bool {
         matches!(
             self,
-            Self::SyncedQuorum | Self::Strong | Self::LeasedStrong | Self::SmallStrong | Self::Sharded(_)
+            Self::SyncedQuorum
+                | Self::Strong
+                | Self::LeasedStrong
+                | Self::SmallStrong
+                | Self::Sharded(_)
+                | Self::Grown
         )
     }
 

@@ -2,6 +2,8 @@
 //!
 //! A row that is not marked as long takes under a minute with one binary and its first peer.
 
+mod shards;
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -12,10 +14,11 @@ use crate::measure::{CONCURRENT, PIPELINED, SINGLE, Shape, fill, timed_load};
 use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
+use crate::scenarios::jobs::Framework;
 use crate::scenarios::{
     applications, archive, blobs, bounds, distant_backups, embedded, entities, export, footprint, growth,
-    hit_rates, idle, instructions, lag, large_keys, moving, plain, purge, queues, repair, rewind, scale_out,
-    sweep, transfer, zones,
+    hit_rates, idle, instructions, lag, large_keys, moving, plain, purge, queues, repair, rewind, sweep,
+    transfer, zones,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -30,7 +33,6 @@ const QUORUM_3: Setup = Setup::new(Storage::Quorum, 3);
 const SYNCED_3: Setup = Setup::new(Storage::SyncedQuorum, 3).through(Access::AllNodes);
 const STRONG: Setup = Setup::new(Storage::Strong, 1);
 const STRONG_3: Setup = Setup::new(Storage::Strong, 3);
-const SHARDED_3: Setup = Setup::new(Storage::Sharded(8), 3).through(Access::AllNodes);
 const LEASED_3: Setup = Setup::new(Storage::LeasedStrong, 3).through(Access::Leader);
 
 const VALKEY_OR_REDIS: &[Peer] = &[Peer::Valkey, Peer::Redis];
@@ -151,49 +153,6 @@ fn plain_start(table: &mut Table) {
     }
 }
 
-/// Buckets with several shards.
-fn shards(table: &mut Table) {
-    // The tags `{a}` and `{b}` are in different shards.
-    let within = ["MSET {a}k:{key} {n} {a}l:{key} {n}", "MGET {a}k:{key} {a}l:{key}"];
-    let across = ["MSET {a}k:{key} {n} {b}l:{key} {n}", "MGET {a}k:{key} {b}l:{key}"];
-    for (name, [write, read]) in [("shards/within", within), ("shards/across", across)] {
-        let group = Group::new(name, SHARDED_3).keys(20_000);
-        table.load(group, Write(write), Write(write), BOTH);
-        table.load(group, Write(write), Read(read), &[CONCURRENT]);
-    }
-    let group = Group::new("shards", SHARDED_3.with(Variant::Zones)).seconds(1).rounds(1);
-    table.add(group, "zones", "20 clients; round trips of 20 ms, syncs of 10 ms", zones::spanning);
-    for shards in [1, 8] {
-        let group = Group::new("shards", Setup::new(Storage::Sharded(shards), 3));
-        table.add(
-            group,
-            &format!("bullmq-{shards}"),
-            "a job of BullMQ, without a hash tag",
-            applications::bullmq,
-        );
-        table.add(
-            group,
-            &format!("sidekiq-{shards}"),
-            "a job of Sidekiq, in one of two queues",
-            applications::sidekiq,
-        );
-    }
-    for (name, access) in [("any-node", Access::AllNodes), ("by-slot", Access::BySlot)] {
-        for nodes in [3, 9] {
-            let peers: &[Peer] = if access == Access::BySlot { &[Peer::Valkey] } else { &[] };
-            let group = Group::new("scale-out", Setup::new(Storage::Sharded(64), nodes).through(access))
-                .peers(peers)
-                .long();
-            table.add(
-                group,
-                &format!("{name}/nodes-{nodes}"),
-                "the busiest and the fullest node; 64 shards",
-                scale_out::measure,
-            );
-        }
-    }
-}
-
 /// Commands on one collection, and scripts.
 fn collections(table: &mut Table) {
     let strong = Group::new("types/strong", STRONG).peers(ON_DISK);
@@ -288,7 +247,7 @@ fn programs(table: &mut Table) {
         }
     }
 
-    let group = Group::new("entities", QUORUM_3.with(Variant::Embedded));
+    let group = Group::new("entities", STRONG_3.with(Variant::Embedded));
     for (name, state_bytes, keys) in [("write/100B", 100, 100_000), ("write/100kB", 100_000, 1_000)] {
         let about =
             "a program changes an entity, or sends EVALSHA and WAIT 1; the CPU time includes the program";
@@ -306,7 +265,9 @@ fn programs(table: &mut Table) {
 /// Loads with clients of their own.
 fn services(table: &mut Table) {
     let group = Group::new("bullmq", STRONG).peers(VALKEY_OR_REDIS);
-    table.add(group, "jobs", "BullMQ adds, processes and removes a job", applications::bullmq);
+    table.add(group, "jobs", "BullMQ adds, processes and removes a job", |server, size| {
+        Framework::BullMq.measure(server, size)
+    });
 
     let group = Group::new("tls", QUORUM.with(Variant::Tls)).peers(VALKEY_OR_REDIS).rounds(1);
     for &shape in BOTH {
@@ -578,7 +539,7 @@ pub(crate) fn rows() -> Vec<Row> {
     let mut table = Table(Vec::new());
     loads(&mut table);
     plain_start(&mut table);
-    shards(&mut table);
+    shards::add_rows(&mut table);
     collections(&mut table);
     programs(&mut table);
     services(&mut table);

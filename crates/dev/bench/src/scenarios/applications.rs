@@ -1,11 +1,10 @@
 //! Loads that need a preparation, a check or a client of their own.
 
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use xtask::shell::{output, root};
+use xtask::shell::output;
 use xtask::tools;
 
 use crate::client::Client;
@@ -36,37 +35,6 @@ const LOG_ENTRIES_PER_CALL: usize = 10;
 pub(crate) fn cached_script(server: &Server, shape: Shape, size: Size) -> Result<Figures> {
     server.endpoint.client()?.ask(&["SCRIPT", "LOAD", SCRIPT])?;
     timed_load(server, EVALSHA, shape, size)
-}
-
-/// Uses the libraries of `cargo xtask apps`, and installs them if they are missing.
-pub(crate) fn bullmq(server: &mut Server, size: Size) -> Result<Figures> {
-    let sources = root().join("tests/apps/node");
-    let libraries = root().join("target/apps/node");
-    tools::node()?;
-    tools::node_packages(&sources, &libraries)?;
-    let mut program = Command::new("node");
-    program.arg(sources.join("bullmq_bench.js")).env("NODE_PATH", libraries.join("node_modules"));
-    program.arg(server.endpoint.first()?.port().to_string()).arg(size.time.as_secs_f64().to_string());
-    jobs(server, &mut program)
-}
-
-pub(crate) fn sidekiq(server: &mut Server, size: Size) -> Result<Figures> {
-    tools::apps()?;
-    let mut program = Command::new("ruby");
-    program.arg(root().join("tests/apps/ruby/sidekiq_bench.rb"));
-    program.env("APP_PORT", server.endpoint.first()?.port().to_string());
-    jobs(server, program.env("APP_SECONDS", size.time.as_secs_f64().to_string()))
-}
-
-/// Runs a program that prints the number of its jobs, and their seconds.
-fn jobs(server: &Server, program: &mut Command) -> Result<Figures> {
-    cost(server, || {
-        let output = program.output()?;
-        ensure!(output.status.success(), "the program failed: {}", String::from_utf8_lossy(&output.stderr));
-        let text = String::from_utf8(output.stdout)?;
-        let (jobs, seconds) = text.trim().split_once(' ').context("the program prints two numbers")?;
-        Ok(Done { operations: jobs.parse()?, seconds: seconds.parse()?, ..Done::default() })
-    })
 }
 
 /// The load generator has no TLS, so redis-benchmark sends this load. It fails at the first error reply.

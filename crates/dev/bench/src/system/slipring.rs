@@ -9,6 +9,7 @@ use xtask::tools;
 
 use super::Server;
 use super::redis::slot_ports;
+use crate::client::Client;
 use crate::confined::Group;
 use crate::distance::slow_syncs;
 use crate::distant_target::DistantTarget;
@@ -23,6 +24,7 @@ use crate::setup::{Access, SMALL_CACHE_BYTES, Storage, Variant};
 
 /// The bucket of setups that no built-in bucket fits.
 const BUCKET: &str = "bench";
+const GROWN_SHARDS: u8 = 64;
 /// The round trip to the target of [`Variant::DistantTarget`].
 const ARCHIVE_ROUND_TRIP: Duration = Duration::from_millis(150);
 const KV: Service =
@@ -88,7 +90,7 @@ pub(super) fn start(server: &mut Server) -> Result<()> {
         }
         Access::Grpc => server.endpoint = on_all(Protocol::Grpc(&KV), |node| node.http.port()),
         Access::BySlot => {
-            if !matches!(server.setup.storage, Storage::Sharded(_)) {
+            if !matches!(server.setup.storage, Storage::Sharded(_) | Storage::Grown) {
                 server.command(&["bucket", "set", "default", "--replicas", "1", "--force", "--wait"])?;
             }
             server.endpoint = on_all(resp, |node| node.redis_cluster.port());
@@ -129,6 +131,17 @@ impl Server {
     /// Runs a client command of Slipring on the first node. Returns its output.
     pub(crate) fn command(&self, arguments: &[&str]) -> Result<String> {
         output(&self.system.program, &[arguments, &["--node", &self.first_node()?.url()]].concat())
+    }
+
+    /// Returns the number of the bucket when all nodes know it.
+    pub(crate) fn create_bucket(&self, name: &str, preset: &str, settings: &[&str]) -> Result<u16> {
+        let mut line = vec!["bucket", "create", name, "--json", "--preset", preset];
+        line.extend(settings.iter().flat_map(|setting| ["--set", setting]));
+        let bucket: Value = serde_json::from_str(&self.command(&line)?)?;
+        for node in &self.nodes {
+            wait_until(|| Ok(nodes::bucket(node, name).is_ok()))?;
+        }
+        Ok(bucket.get("number").and_then(Value::as_u64).context("a bucket has a number")?.try_into()?)
     }
 
     /// Waits until each shard of a strong bucket has a leader and all its voters.
@@ -199,35 +212,40 @@ fn prepare_bucket(server: &Server) -> Result<u16> {
         }
         Storage::Cache => Ok(1),
         Storage::Strong | Storage::LeasedStrong => server.wait_for_voters("default", 1).map(|()| 0),
-        Storage::Memory => create_bucket(server, "durable", &["engine=memory", "durability=none"]),
-        Storage::SmallCache => create_bucket(server, "cache", &[&format!("max_bytes={SMALL_CACHE_BYTES}")]),
+        Storage::Memory => server.create_bucket(BUCKET, "durable", &["engine=memory", "durability=none"]),
+        Storage::SmallCache => {
+            server.create_bucket(BUCKET, "cache", &[&format!("max_bytes={SMALL_CACHE_BYTES}")])
+        }
         Storage::SmallStrong => {
             let limit = format!("max_bytes={SMALL_CACHE_BYTES}");
-            let number = create_bucket(server, "strong", &[&limit, "eviction=allkeys-lru"])?;
+            let number = server.create_bucket(BUCKET, "strong", &[&limit, "eviction=allkeys-lru"])?;
             server.wait_for_voters(BUCKET, 1)?;
             Ok(number)
         }
-        Storage::SloppyQuorum => create_bucket(server, "durable", &["quorum=sloppy", "durability=buffered"]),
-        Storage::SyncedQuorum => create_bucket(server, "durable", &["durability=fsync"]),
-        Storage::Sharded(shards) => {
-            let setting = format!("shards={shards}");
-            server.command(&[
-                "bucket", "convert", "default", "--preset", "strong", "--set", &setting, "--wait",
-            ])?;
-            server.wait_for_voters("default", shards).map(|()| 0)
+        Storage::SloppyQuorum => {
+            server.create_bucket(BUCKET, "durable", &["quorum=sloppy", "durability=buffered"])
         }
+        Storage::SyncedQuorum => server.create_bucket(BUCKET, "durable", &["durability=fsync"]),
+        Storage::Sharded(shards) => convert_to_shards(server, shards).map(|()| 0),
+        Storage::Grown => grow(server).map(|()| 0),
     }
 }
 
-/// Returns the number of the bucket when all nodes know it.
-fn create_bucket(server: &Server, preset: &str, settings: &[&str]) -> Result<u16> {
-    let mut line = vec!["bucket", "create", BUCKET, "--json", "--preset", preset];
-    line.extend(settings.iter().flat_map(|setting| ["--set", setting]));
-    let bucket: Value = serde_json::from_str(&server.command(&line)?)?;
-    for node in &server.nodes {
-        wait_until(|| Ok(nodes::http(node.http, "/v1/buckets")?.contains(BUCKET)))?;
-    }
-    Ok(bucket.get("number").and_then(Value::as_u64).context("a bucket has a number")?.try_into()?)
+fn convert_to_shards(server: &Server, shards: u8) -> Result<()> {
+    let setting = format!("shards={shards}");
+    server.command(&["bucket", "convert", "default", "--preset", "strong", "--set", &setting, "--wait"])?;
+    server.wait_for_voters("default", shards)
+}
+
+/// One split is enough for the placement of a grown bucket.
+fn grow(server: &Server) -> Result<()> {
+    convert_to_shards(server, GROWN_SHARDS / 2)?;
+    server.command(&["bucket", "set", "default", "--set", "shards=auto", "--set", "shard_bytes=4096"])?;
+    let mut client = Client::connect_to(server.first_node()?.redis)?;
+    client.run_lines((0..2_000).map(|key| format!("SET early:{key} {}", "x".repeat(100))))?;
+    server.wait_for_voters("default", GROWN_SHARDS)?;
+    nodes::wait_until_over(|| nodes::is_at_rest(&server.nodes, "default"))?;
+    server.wait_for_voters("default", GROWN_SHARDS)
 }
 
 fn create_s3_bucket(server: &Server) -> Result<Bucket> {

@@ -4,6 +4,11 @@
 //! Invariant: of the data that peers send, at most [`KEYS_MAX`] keys with [`PROVIDERS_MAX`] providers of
 //! [`ADDRESSES_MAX`] addresses are stored, and no values.
 
+#![expect(
+    unreachable_code,
+    reason = "the derived behaviour forwards the events of the limits, which has none"
+)]
+
 use std::time::Duration;
 
 use libp2p::connection_limits::{self, ConnectionLimits};

@@ -2,12 +2,16 @@
 //!
 //! They use `MULTI`, `WATCH`, scripts with undeclared keys, single commands and pipelines. The faults are those of a strong run, and
 //! the rule is that of `cycles`. In a run with [`Shards::Auto`], the bucket begins with one or two shards, which split as it fills.
-//! Some seeds also keep lists together by a rule, and some watch counters through those splits.
+//! Some seeds also keep lists together by a rule, and some watch counters through those splits. Every seventh combines the splits with
+//! watches, a size limit, renamings of large lists, and snapshots.
 
 #![expect(clippy::indexing_slicing, reason = "a client indexes only what it has just made")]
 
+mod freight;
+mod snapshots;
 mod watcher;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,6 +31,7 @@ use crate::run::{Options, course, run_each, run_world};
 use crate::violation::Violation;
 use crate::workload::redis::Redis;
 use crate::world::{Size, World};
+use freight::Freight;
 use watcher::Watcher;
 
 /// Between two transactions of one client, in milliseconds.
@@ -68,6 +73,7 @@ struct Clients {
     history: Mutex<Vec<(Transaction, u64)>>,
     /// The first reply that no fault excuses, and its time.
     broken: Mutex<Option<(u64, String)>>,
+    freight: Freight,
 }
 
 /// One client.
@@ -92,6 +98,7 @@ pub fn run(seed: u64, options: &Options, shards: Shards, bug: Option<Bug>) -> Re
         counter: AtomicU64::new(0),
         history: Mutex::default(),
         broken: Mutex::default(),
+        freight: Freight::default(),
     });
     let world =
         World::new(seed, Size { founders, hosts: plan.hosts(founders) }, Some(Arc::clone(&clients) as _));
@@ -116,6 +123,42 @@ pub fn run_all(
 impl Clients {
     fn next(&self) -> u64 {
         self.counter.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn has_size_limit(&self) -> bool {
+        self.shards == Shards::Auto && self.seed % 7 == 3
+    }
+
+    /// Under a size limit, the lists of a whole run must stay small beside the freight.
+    fn element(&self, number: u64) -> String {
+        let digits = if self.has_size_limit() { 0 } else { ELEMENT_DIGITS };
+        format!("{number:0digits$}")
+    }
+
+    fn command(&self, step: &Step) -> Vec<String> {
+        match step {
+            Step::Append(key, number) => words(&["RPUSH", key, &self.element(*number)]),
+            Step::Read(key, _) => words(&["LRANGE", key, "0", "-1"]),
+        }
+    }
+
+    fn script(&self, steps: &[Step]) -> Vec<String> {
+        let mut all = words(&["EVAL", SCRIPT, "0"]);
+        for step in steps {
+            all.extend(match step {
+                Step::Append(key, number) => [key.clone(), self.element(*number)],
+                Step::Read(key, _) => [key.clone(), String::new()],
+            });
+        }
+        all
+    }
+
+    /// The lists of all transactions so far.
+    fn keys(&self) -> BTreeSet<String> {
+        let key_of = |step: &Step| match step {
+            Step::Append(key, _) | Step::Read(key, _) => key.clone(),
+        };
+        self.history.lock().iter().flat_map(|(transaction, _)| &transaction.steps).map(key_of).collect()
     }
 
     /// After the loss of a majority, the replies prove nothing.
@@ -147,9 +190,17 @@ impl Client {
     async fn act(&mut self) {
         if self.all.shards == Shards::Auto {
             self.provoke_split().await;
-            if self.all.seed.is_multiple_of(6) {
+            if self.all.seed.is_multiple_of(6) || self.all.has_size_limit() {
                 self.count_and_watch().await;
             }
+        }
+        if self.all.has_size_limit() {
+            let result = match self.guest.rng.u8(..100) {
+                0 => self.take_snapshot().await,
+                1..4 => self.rename_freight().await,
+                _ => Ok(()),
+            };
+            self.note_broken(result);
         }
         match self.guest.rng.u8(..10) {
             0..4 => {
@@ -174,7 +225,7 @@ impl Client {
 
     async fn provoke_split(&mut self) {
         let node = &self.guest.node;
-        if node.layout().shard_bytes(BUCKET).is_none() {
+        if !node.layout().splits_by_load(BUCKET) {
             // The next client tries again.
             let _ = Internals::of(node).set_shard_bytes(BUCKET, Some(limits::SHARD_BYTES_MIN), None).await;
         }
@@ -194,7 +245,12 @@ impl Client {
     async fn count_and_watch(&mut self) {
         let counter = format!("{}{}", watcher::PREFIX, self.guest.rng.u64(..LISTS));
         self.ask(&[words(&["INCR", &counter])]).await;
-        if let Err(story) = self.watcher.read(&mut self.guest).await {
+        let result = self.watcher.read(&mut self.guest).await;
+        self.note_broken(result);
+    }
+
+    fn note_broken(&self, result: Result<(), String>) {
+        if let Err(story) = result {
             self.all.broken.lock().get_or_insert((self.guest.journal.now_ms(), story));
         }
     }
@@ -242,7 +298,7 @@ impl Client {
             if let Step::Read(key, _) = step {
                 commands.push(words(&["LLEN", key]));
             }
-            commands.push(command(step));
+            commands.push(self.all.command(step));
         }
         commands.push(words(&["EXEC"]));
         let earlier = watched.iter().count();
@@ -263,7 +319,11 @@ impl Client {
         let mut commands = Vec::new();
         let mut begun = Vec::<(usize, bool)>::new();
         for steps in transactions {
-            commands.push(if let [step] = &steps[..] { command(step) } else { script(&steps) });
+            commands.push(if let [step] = &steps[..] {
+                self.all.command(step)
+            } else {
+                self.all.script(&steps)
+            });
             let lacks_length = matches!(steps[..], [Step::Read(..)]);
             begun.push((
                 self.begin(self.all.next(), begun.last().map(|(index, _)| *index), steps),
@@ -344,28 +404,6 @@ fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-fn element(number: u64) -> String {
-    format!("{number:0ELEMENT_DIGITS$}")
-}
-
-fn command(step: &Step) -> Vec<String> {
-    match step {
-        Step::Append(key, number) => words(&["RPUSH", key, &element(*number)]),
-        Step::Read(key, _) => words(&["LRANGE", key, "0", "-1"]),
-    }
-}
-
-fn script(steps: &[Step]) -> Vec<String> {
-    let mut all = words(&["EVAL", SCRIPT, "0"]);
-    for step in steps {
-        all.extend(match step {
-            Step::Append(key, number) => [key.clone(), element(*number)],
-            Step::Read(key, _) => [key.clone(), String::new()],
-        });
-    }
-    all
-}
-
 impl Guest for Clients {
     fn install(&self, builder: Builder) -> Builder {
         if self.seed % 2 == 1 { builder.shard_log_entries(SHORT_LOG) } else { builder }
@@ -377,7 +415,8 @@ impl Guest for Clients {
             if self.shards == Shards::Auto { 1 << (self.seed % 3 / 2) } else { 2 << (self.seed % 3) };
         let together = if self.seed % 5 == 2 { "*1|*2,*3" } else { "" };
         let together = together.parse().expect("the rules are valid");
-        BucketPolicy::strong().with_shards(shards).with_reads(reads).with_together(together)
+        let policy = BucketPolicy::strong().with_shards(shards).with_reads(reads).with_together(together);
+        if self.has_size_limit() { policy.with_size_limit(freight::size_limit()) } else { policy }
     }
 
     fn work(self: Arc<Self>, guest: GuestClient) -> BoxFuture<'static, ()> {
@@ -398,14 +437,8 @@ impl Guest for Clients {
 
     /// Appends to every list and reads it, so a lost write shows, and so does a key that stays locked.
     fn finish(self: Arc<Self>, guest: GuestClient) -> BoxFuture<'static, bool> {
-        let key_of = |step: &Step| match step {
-            Step::Append(key, _) | Step::Read(key, _) => key.clone(),
-        };
-        let mut keys: Vec<String> =
-            self.history.lock().iter().flat_map(|(transaction, _)| &transaction.steps).map(key_of).collect();
-        keys.sort();
-        keys.dedup();
-        let steps = keys
+        let steps = self
+            .keys()
             .into_iter()
             .flat_map(|key| [Step::Append(key.clone(), self.next()), Step::Read(key, Vec::new())])
             .collect();

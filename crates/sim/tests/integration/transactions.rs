@@ -54,6 +54,17 @@ fn transactions_stay_serializable_while_shards_split() {
     }
 }
 
+#[test]
+fn bucket_below_its_limit_evicts_nothing_through_splits_renamings_and_snapshots() {
+    let options = Options { plan: Some(Plan::default()), ..Options::default() };
+    let report = run(3, &options, Shards::Auto, None);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    for name in ["splits of shards", "large lists renamed", "snapshots", "counts watched"] {
+        assert!(report.counts.get(name).is_some_and(|count| *count > 1), "{name}: {report}");
+    }
+    assert!(run(3, &options, Shards::Auto, Some(Bug("CountMovedDataTwice"))).verdict.is_err());
+}
+
 /// A host returns with a log that is too short while a split is due. Soon after the split, another host loses its directory.
 #[test]
 fn split_waits_for_a_replica_that_lags() {

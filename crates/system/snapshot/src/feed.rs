@@ -19,7 +19,7 @@ use crate::snapshot::{Snapshot, Step};
 use crate::store::{Changes, Place};
 
 /// The logs are read at least this often, before their shards drop entries.
-const FETCH_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 250 });
+const FETCH_INTERVAL: Duration = Duration::from_millis(250);
 /// The most bytes of entries that wait for a step.
 const BACKLOG_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A step takes no further entry after this many bytes.
@@ -37,6 +37,11 @@ pub trait Shards {
     /// # Errors
     /// `Conflict`: the bucket has split or was replaced, or the log no longer has the entries. A new snapshot may succeed.
     fn ask(&mut self, bucket: ShardedBucket, step: SnapshotStep) -> Result<Bytes, Error>;
+
+    /// The longest time between two reads of the logs. With zero, no question depends on a clock.
+    fn fetch_interval(&self) -> Duration {
+        FETCH_INTERVAL
+    }
 }
 
 /// For each bucket whose changes since an earlier snapshot are known: the names of the headers that may have changed.
@@ -183,7 +188,7 @@ impl<'s> Feed<'s> {
 
     /// Reads the logs if that is due. A caller with long work between two steps must call this often.
     pub fn keep_up(&mut self) -> Result<(), Error> {
-        if self.fetched_at.elapsed() >= FETCH_INTERVAL { self.fetch() } else { Ok(()) }
+        if self.fetched_at.elapsed() >= self.shards.fetch_interval() { self.fetch() } else { Ok(()) }
     }
 
     fn sharded_buckets(&self) -> Vec<ShardedBucket> {

@@ -110,6 +110,10 @@ impl Model {
 }
 
 impl Shards for &RefCell<Model> {
+    fn fetch_interval(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     fn ask(&mut self, _: ShardedBucket, step: SnapshotStep) -> Result<Bytes, Error> {
         let model = &mut *self.borrow_mut();
         model.work();

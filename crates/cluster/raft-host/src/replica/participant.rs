@@ -206,6 +206,10 @@ fn store(
 
 /// Exempts the growth of a proposal above `before` from the size limit of its later requests. Returns those bytes.
 fn exempt_since(before: i64, proposal: &mut Proposal<'_>) -> u64 {
+    // Planted bug: data that moves between two shards counts against the size limit in both.
+    if planted("CountMovedDataTwice") {
+        return 0;
+    }
     let bytes = u64::try_from(proposal.growth() - before).unwrap_or(0);
     proposal.exempt(bytes);
     bytes

@@ -313,7 +313,7 @@ def test_bucket_of_a_service_splits_while_it_is_used(cluster):
 
 def test_bad_setting_names_the_next_step(cluster):
     node = cluster.nodes[0]
-    strong.create(cluster, "fixed")
+    strong.create(cluster, "fixed", "shards=1")
     for name, settings, advice in [
         ("cache", ["shards=auto"], "bucket convert"),
         ("fixed", ["shard_bytes=1GiB"], "needs shards=auto"),

@@ -107,10 +107,11 @@ def run(wire, words, form):
     return wire.ask(*words)
 
 
-def first_difference(ours, theirs, seed, count):
+def first_difference(ours, theirs, seed, count, first=("PING",)):
     rng = random.Random(seed)
     kinds = rng.choice([KINDS, ["stream"], ["zset", "lexset", "set"], ["hash", "str"], ["list", "str"], ["geo", "hll"]])
     assert [ours[0].ask("FLUSHDB"), theirs.ask("FLUSHDB")] == [OK, OK]
+    assert ours[0].ask(*first) == theirs.ask(*first)
     history = []
     while len(history) < count:
         words, form = command(rng, kinds, wrong=0.15), rng.choice(["alone"] * 4 + ["script", "transaction"])

@@ -281,7 +281,7 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
         let first_saved_ms = known.map_or(Some(catalogue.now_ms), |known| known.first_saved_ms);
         let shard_bytes =
             catalogue.shard_bytes.iter().find(|(bucket, _)| bucket == number).map(|(_, bytes)| *bytes);
-        let is_ordered = shard_bytes.is_none() && catalogue.ordered.contains(number);
+        let is_ordered = catalogue.ordered.contains(number);
         SavedBucket {
             gap,
             first_saved_ms,

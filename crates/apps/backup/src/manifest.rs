@@ -119,7 +119,7 @@ pub(crate) struct SavedBucket {
     /// Present if it has `shards=auto`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shard_bytes: Option<u64>,
-    /// Whether it has several fixed shards, and its pipelines keep their order across them.
+    /// Whether its owner has fixed its shards, and its pipelines keep their order across them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_ordered: bool,
     /// In the restore of a moment: its name in the backup.

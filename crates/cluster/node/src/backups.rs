@@ -157,7 +157,7 @@ pub struct Catalogue {
     /// The `shard_bytes` of each bucket with `shards=auto`.
     #[serde(default)]
     pub shard_bytes: Vec<(BucketId, u64)>,
-    /// The buckets whose pipelines keep their order across shards.
+    /// The buckets whose owners have fixed their shards. Their pipelines keep their order.
     #[serde(default)]
     pub ordered: Vec<BucketId>,
     /// Whether the node that answers encrypts its disk.
@@ -330,7 +330,7 @@ impl Node {
             databases: layout.databases().clone(),
             history: layout.bucket_history(),
             has_disk_key: Internals::of(self).has_disk_key(),
-            ordered: layout.buckets().keys().copied().filter(|id| layout.orders_across_shards(*id)).collect(),
+            ordered: layout.buckets().keys().copied().filter(|id| layout.has_fixed_shards(*id)).collect(),
             shard_bytes: layout
                 .growing_buckets()
                 .filter_map(|(bucket, auto)| Some((bucket, auto.shard_bytes?)))

@@ -150,7 +150,7 @@ impl<'r> ShardReports<'r> {
         let shard_bytes = layout.shard_bytes(bucket);
         let is_large = shards.iter().any(|shard| shard.bytes >= LARGE_SHARD_BYTES);
         let may_split =
-            shard_bytes.is_none() && policy.service == "kv" && layout.check_shard_split(bucket).is_ok();
+            shard_bytes.is_none() && layout.can_split(bucket) && layout.check_shard_split(bucket).is_ok();
         Some(StrongBucketStatus {
             spanning_share: (within + spanning > 0.0).then(|| spanning / (within + spanning)),
             shard_bytes,

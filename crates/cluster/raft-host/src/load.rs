@@ -30,9 +30,9 @@ pub(crate) enum Counted {
     Spanning,
     /// Samples at which it was not the leader.
     Unled,
-    /// The time of its replica's steps, in a bucket with `shards=auto`.
+    /// The time of its replica's steps, in a bucket that splits by load.
     BusyMicros,
-    /// Sampled jobs of such a bucket whose keys are all in the lower half, all in the upper one, or in both.
+    /// Sampled jobs whose keys are all in the lower half, all in the upper one, or in both.
     Lower,
     Upper,
     Straddling,

@@ -40,7 +40,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "strong",
-        "across_shards feed shard_splits together serializable backlogs conditional_transactions failover splices long_strings strong leader_leases strong_eviction strong_operation watch watched_keys",
+        "across_shards feed growing_by_default shard_splits together serializable backlogs conditional_transactions failover splices long_strings strong leader_leases strong_eviction strong_operation watch watched_keys",
     ),
     ("degraded", "strong_degraded strong_disks"),
     ("replay", "strong_replay"),

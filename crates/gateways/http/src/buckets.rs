@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use slipring_model::{BucketId, BucketName, BucketPolicy};
+use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{BucketLabels, Force, Internals, Node};
 use slipring_ring::{BucketEntry, Changes, Command, Layout, Spread};
@@ -35,8 +35,8 @@ struct Creation {
     /// allkeys-lru. With quorum = sloppy, other nodes stand in for absent replicas. With reads = lease, the leaders of a
     /// strong bucket answer reads without a round trip.
     /// With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
-    /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction may span
-    /// shards. With shards = auto, they split above shard_bytes, or under load. Responses have consistency, shards and scope only for strong or global buckets.
+    /// global bucket. A strong bucket is linearizable; a transaction may span its
+    /// shards. With shards = auto, which is the default, it begins with one and splits as it grows. Responses have consistency, shards and scope only for strong or global buckets.
     /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
     /// quorum.enum = ["strict", "sloppy"], reads.enum = ["quorum", "lease"], limit_scope.enum = ["bucket", "shared"],
     /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64, "auto"] } }`
@@ -172,12 +172,15 @@ pub(super) async fn create(
     let name: BucketName =
         creation.name.parse().map_err(|error| Failure::invalid(format!("name: {error}")))?;
     let splitting = Splitting::take(&mut creation.policy)?;
+    let names_shards = creation.policy.contains_key("shards");
     // A wrong number of shards is then no error of a quorum bucket.
-    let preset = creation.preset.as_deref().or(creation.policy.contains_key("shards").then_some("strong"));
+    let preset = creation.preset.as_deref().or(names_shards.then_some("strong"));
     let preset = preset.map(policy::preset).transpose()?;
     let with_fields = |preset| policy::changed(&preset, creation.policy.clone());
     let policy = Internals::of(&node).policy_for_creation(&creation.name, preset, &with_fields)?;
-    let shard_bytes = splitting.map(|splitting| splitting.shard_bytes(&policy, None)).transpose()?;
+    let by_default = (!names_shards).then_some(limits::SHARD_BYTES_DEFAULT);
+    let shard_bytes = splitting.map(|splitting| splitting.shard_bytes(&policy, by_default)).transpose()?;
+    let is_new = node.layout().bucket_named(&creation.name).is_none();
     if let Some(number) = creation.number {
         BucketLabels(&node).create(name.clone(), policy.clone(), number).await?;
     } else {
@@ -185,6 +188,8 @@ pub(super) async fn create(
     }
     if shard_bytes.is_some() {
         Internals::of(&node).set_shard_bytes(bucket_of(&node, &creation.name)?, shard_bytes, None).await?;
+    } else if is_new && names_shards {
+        Internals::of(&node).fix_new_shards(bucket_of(&node, &creation.name)?).await?;
     }
     let layout = node.layout();
     let number = layout.bucket_named(&creation.name).map(|(id, _)| layout.databases().number_of(id));

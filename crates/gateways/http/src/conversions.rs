@@ -88,10 +88,11 @@ pub(super) async fn begin(
     let (bucket, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
     if Splitting::take(&mut asked.policy)?.is_some() {
         return Err(Failure::invalid(
-            "shards=auto needs no conversion of its own: set it with `slipring bucket set` once the bucket is strong",
+            "shards=auto needs no conversion: a bucket that becomes strong gets it, and `slipring bucket set` gives it to a strong one",
         ));
     }
-    let ends_splitting = asked.policy.contains_key("shards") && layout.shard_bytes(bucket).is_some();
+    let names_shards = asked.policy.contains_key("shards");
+    let was_splitting = layout.shard_bytes(bucket).is_some();
     let base = match asked.preset {
         Some(preset) => with_preset(&entry.policy, policy::preset(&preset)?),
         None if asked.policy.is_empty() => {
@@ -101,13 +102,14 @@ pub(super) async fn begin(
     };
     let policy = policy::changed(&base, asked.policy)?;
     BucketConversions(&node).begin(bucket, policy.clone()).await?;
-    if ends_splitting {
+    if names_shards {
         // The source keeps its setting, in case the conversion is cancelled. During a held upgrade, only the source can store one.
         let layout = node.layout();
         let conversions = layout.conversions();
         let running = conversions.of_source(bucket).filter(|_| layout.has_used(GROWTH_LEVEL));
         let fixed = running.map_or(conversions.current_id(bucket), |running| running.target);
-        if layout.buckets().get(&fixed).is_some_and(|entry| entry.policy.is_strong()) {
+        let is_strong = layout.buckets().get(&fixed).is_some_and(|entry| entry.policy.is_strong());
+        if is_strong && was_splitting || layout.shard_bytes(fixed).is_some() {
             Internals::of(&node).set_shard_bytes(fixed, None, None).await?;
         }
     }

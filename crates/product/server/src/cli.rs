@@ -343,7 +343,7 @@ enum BucketCommand {
         preset: Option<String>,
         /// A field of the policy that differs from the preset, as FIELD=VALUE. May be repeated. Fields: replicas,
         /// read_acks, write_acks, on_conflict (latest, siblings or merge), engine, durability, ttl_ms, on_full (refuse or evict),
-        /// max_bytes, consistency (quorum or strong), shards (a number, or auto), shard_bytes, service, scope (local, or global for all clusters of a federation),
+        /// max_bytes, consistency (quorum or strong), shards (auto by default, or a number), shard_bytes, service, scope (local, or global for all clusters of a federation),
         /// quorum (strict, or sloppy to accept writes while their replicas are away), reads (quorum, or lease so that the
         /// leaders of a strong bucket answer without a round trip), eviction (the Redis policy by which a strong bucket evicts at
         /// max_bytes, such as allkeys-lru), limit_scope (bucket, or shared among strong buckets with the same limit),

@@ -1,7 +1,7 @@
 //! Restores the settings that a new cluster has before any restore. A value that its operator has chosen stays, and is listed.
 
 use slipring_model::bucket::LimitScope;
-use slipring_model::{BucketId, BucketName, BucketPolicy};
+use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 use slipring_node::backup::{Catalogue, Setting, Step};
 use slipring_ring::BucketEntry;
 
@@ -107,14 +107,20 @@ pub(super) fn restore_growth(
     (saved, name): (&SavedBucket, &BucketName),
     omissions: &mut Omissions,
 ) -> Result<(), Error> {
-    let Some((bucket, _)) = named(catalogue, name).filter(|(_, entry)| entry.policy.is_strong()) else {
+    let Some((bucket, entry)) = named(catalogue, name).filter(|(_, entry)| entry.policy.is_strong()) else {
         return Ok(());
     };
-    let grows = catalogue.shard_bytes.iter().any(|(other, _)| *other == bucket);
+    let present = catalogue.shard_bytes.iter().find(|(other, _)| *other == bucket).map(|(_, bytes)| *bytes);
+    // Every new bucket has the default, so only another size is a choice of its owner.
+    let is_open = present.is_none_or(|bytes| bytes == limits::SHARD_BYTES_DEFAULT);
+    // A bucket with fewer shards than the saved one must be able to reach their number.
+    let may_fix = present.is_none() || is_open && entry.policy.shards >= saved.policy.shards;
     let (setting, described) = match saved.shard_bytes {
-        Some(bytes) if !grows => (Setting::ShardBytes(bucket, bytes), "shards=auto of"),
-        None if saved.is_ordered && !catalogue.ordered.contains(&bucket) => {
-            (Setting::OrderedShards(bucket), "the order of pipelines in")
+        Some(bytes) if is_open && present != Some(bytes) => {
+            (Setting::ShardBytes(bucket, bytes), "shards=auto of")
+        }
+        None if saved.is_ordered && may_fix && !catalogue.ordered.contains(&bucket) => {
+            (Setting::OrderedShards(bucket), "the fixed shards of")
         }
         _ => return Ok(()),
     };

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use slipring_model::{BucketId, Error, Position, limits, record_name};
+use slipring_model::{BucketId, Error, Position, record_name};
 use slipring_requests::ShardLeaders;
-use slipring_ring::{GROWTH_LEVEL, Layout};
+use slipring_ring::Layout;
 use slipring_service::envelope::waking::Collected;
 use slipring_tasks::{block_in_place, warn_limited};
 use tokio::sync::Notify;
@@ -22,7 +22,6 @@ use tokio::time::sleep;
 use super::AlarmService;
 use super::schedule::{SharedSchedule, Visited};
 use super::visit::{Metrics, Visit};
-use crate::history::Edit;
 use crate::node::Node;
 
 /// The most visits that are under way in one bucket, and the least that each shard may have.
@@ -54,7 +53,6 @@ impl Timer {
                 biased;
                 self.visit_due(node, metrics, &may_search),
                 self.search_when_asked(node, &may_search),
-                self.let_bucket_split(node),
             )
         };
         tokio::select! {
@@ -187,29 +185,5 @@ impl Timer {
         }
         self.schedule.advanced.notify_one();
         Ok(page.next)
-    }
-
-    /// Sets `shards=auto` for a bucket with one shard, unless an operator has chosen. The leader does this, and not the creator of
-    /// the bucket, who may crash in between or be held at an earlier protocol version.
-    async fn let_bucket_split(&self, node: &Node) {
-        let mut epochs = node.running.local.routing.epochs();
-        loop {
-            let layout = node.layout();
-            if self.shards > 1 || layout.auto_shards(self.bucket).is_some() {
-                return;
-            }
-            if self.is_enabled(&layout) && layout.has_used(GROWTH_LEVEL) {
-                let edit = Edit::ShardBytes {
-                    bucket: self.bucket,
-                    shard_bytes: Some(limits::SHARD_BYTES_DEFAULT),
-                    expected_epoch: Some(layout.epoch()),
-                };
-                if node.commit_edit(edit).await.is_err() {
-                    sleep(RETRY).await;
-                }
-            } else if epochs.changed().await.is_err() {
-                return;
-            }
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_accounts::{Right, check};
 use slipring_model::bucket::{Durability, ReadMode, SizeLimit};
-use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Position};
+use slipring_model::{BucketId, BucketPolicy, Error, Position};
 use slipring_replica::KeyTotals;
 use slipring_requests::{BucketCounters, CallOptions, Region, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Author, Proposal};
@@ -35,10 +35,14 @@ impl<'n> Internals<'n> {
         let strong = if is_open { with_fields(BucketPolicy::strong()).ok() } else { None };
         let buffered = with_fields(preset.clone().with_durability(Durability::Buffered)).ok();
         let named = with_fields(preset);
-        if let Some((_, existing)) = self.node.layout().bucket_named(name)
-            && [strong.as_ref(), buffered.as_ref(), named.as_ref().ok()].contains(&Some(&existing.policy))
-        {
-            return Ok(existing.policy.clone());
+        let layout = self.node.layout();
+        if let Some((bucket, existing)) = layout.bucket_named(name) {
+            // A program may create its bucket at each start, also after that has split.
+            let at_creation = BucketPolicy { shards: layout.first_shards(bucket), ..existing.policy.clone() };
+            let meant = [strong.as_ref(), buffered.as_ref(), named.as_ref().ok()];
+            if meant.contains(&Some(&existing.policy)) || meant.contains(&Some(&at_creation)) {
+                return Ok(existing.policy.clone());
+            }
         }
         match strong {
             Some(strong)
@@ -257,14 +261,19 @@ impl<'n> Internals<'n> {
             check(Right::Manage, None, &[], &[])?;
             for application in self.node.running.applications().into_iter().filter(|_| shard_bytes.is_some())
             {
-                // Blobs, audit logs and unique names rely on their shards.
-                if self.is_strong_bucket_of(bucket, application.service()) {
-                    let message = "the bucket of a built-in application cannot split; nothing was changed";
-                    return Err(Error::new(ErrorKind::Invalid, message));
-                }
                 application.prepare_splits(bucket).await?;
             }
             self.node.commit_edit(Edit::ShardBytes { bucket, shard_bytes, expected_epoch }).await.map(drop)
+        })
+    }
+
+    /// Ends the `shards=auto` that a new bucket has by default, because its creator has named a number of shards.
+    pub fn fix_new_shards(self, bucket: BucketId) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            if self.node.layout().shard_bytes(bucket).is_none() {
+                return Ok(());
+            }
+            self.set_shard_bytes(bucket, None, None).await
         })
     }
 

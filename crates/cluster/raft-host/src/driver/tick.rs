@@ -92,7 +92,7 @@ pub(super) fn run(host: &ShardHost, shards: &[Arc<Shard>], place: Place, duties:
             continue;
         };
         let advanced = replica.advance(&ctx);
-        let may_split = view.layout.shard_bytes(shard.id.bucket).is_some();
+        let may_split = view.layout.splits_by_load(shard.id.bucket);
         if may_split || at + 1 < shards.len() {
             let before = std::mem::replace(&mut now, host.local.now());
             count_busy(shard, may_split, before, now);

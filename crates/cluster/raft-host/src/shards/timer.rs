@@ -72,7 +72,11 @@ impl Shards {
         };
         let done: Vec<_> = self.ancestors.lock().extract_if(.., is_done).collect();
         done.iter().for_each(|shard| shard.end(Error::shard_split()));
-        for (bucket, _) in view.layout.growing_buckets() {
+        for (bucket, auto) in view.layout.growing_buckets() {
+            // Only a bucket that has split is placed by the weights of its shards.
+            if !view.layout.expects_split(bucket) && auto.splits_after(0) == 0 {
+                continue;
+            }
             let Some(all) = self.buckets.load().get(&bucket).cloned() else { continue };
             if all.first().is_some_and(|first| first.queues.lock().is_led_by(self.host.local.me))
                 && self.splitting.lock().insert(bucket)

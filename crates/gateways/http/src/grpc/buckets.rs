@@ -40,10 +40,16 @@ impl v1::BucketsService for Buckets {
         };
         let with_fields = |preset| policy_of(preset, fields.clone());
         let policy = Internals::of(&self.0).policy_for_creation(&request.name, preset, &with_fields)?;
+        let is_new = self.0.layout().bucket_named(&request.name).is_none();
         let command = Command::CreateBucket { name: name.clone(), policy: policy.clone() };
         let applied = deadline.within(self.0.propose(command), UNKNOWN, LATE).await?;
         match applied.map_err(proposal_failed)? {
             Applied::Bucket(id) => {
+                if is_new && fields.shards.is_some() {
+                    let fixed =
+                        deadline.within(Internals::of(&self.0).fix_new_shards(id), UNKNOWN, LATE).await?;
+                    fixed.map_err(proposal_failed)?;
+                }
                 let bucket =
                     Some(described(self.0.layout().databases().number_of(id), name.to_string(), &policy));
                 Ok(Response::new(v1::CreateBucketResponse { bucket }))

@@ -80,7 +80,7 @@ impl Session {
 
     /// The spread of the pipeline with a transaction. `None` if that spans shards, or cannot follow the pending requests.
     fn spread_after(&self, commands: &[Parsed]) -> Option<Spread> {
-        if !self.rules.spans_shards {
+        if !self.rules.spreads_pipelines() {
             return Some(Spread::None);
         }
         let steps = commands.iter().filter(|command| !command.spec.has(PUBLISHES));

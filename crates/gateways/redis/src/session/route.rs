@@ -161,12 +161,12 @@ impl Session {
         } else {
             self.route_behind_pending(command, handler)
         };
-        routed.filter(|handler| !self.rules.spans_shards || self.spread_to(command, *handler)).ok_or_else(
-            || {
+        routed
+            .filter(|handler| !self.rules.spreads_pipelines() || self.spread_to(command, *handler))
+            .ok_or_else(|| {
                 command.is_hot = self.is_hot(command, later);
                 Obstacle::PendingReplies
-            },
-        )
+            })
     }
 
     /// Checks for a stall and for `CLIENT PAUSE`. `EXEC` counts as the commands of its queue, and nothing holds these up afterwards.

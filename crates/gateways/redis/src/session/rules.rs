@@ -68,8 +68,7 @@ impl BucketRules {
     pub(super) fn of(node: &Node, bucket: BucketId, view: View) -> Self {
         let layout = node.layout();
         // With the default size, the preparation of a split takes long enough for pending batches to end.
-        let may_split = layout.shard_bytes(bucket).is_some()
-            && (!layout.splits_with_care(bucket) || layout.split_stage(bucket).is_some());
+        let may_split = layout.splits_by_load(bucket) || layout.split_stage(bucket).is_some();
         let hides_shards = layout.orders_across_shards(bucket) && view != View::Cluster;
         let grouping = match Grouping::of(node, bucket) {
             // A batch of this port cannot follow its keys into two shards, so it has only keys that no split separates.
@@ -103,6 +102,12 @@ impl BucketRules {
     #[inline]
     pub(super) fn has_executor(&self) -> bool {
         self.without_executor.is_none()
+    }
+
+    /// Whether the requests of a pipeline could overtake each other on their ways to several shards.
+    #[inline]
+    pub(super) fn spreads_pipelines(&self) -> bool {
+        self.spans_shards && self.grouping != Grouping::Shards(1)
     }
 
     /// Whether a command is a script that concerns all shards of its master: a cluster client has sent it without a key.

@@ -14,10 +14,12 @@ use slipring_model::{BucketId, BucketPolicy, Together, limits};
 use super::{Applied, Layout, NodeState, Refused, StandIns, TableId};
 use crate::placement::ShardWeight;
 
-/// The protocol version from which a bucket remembers that its pipelines keep their order, and new databases begin with one shard.
+/// The protocol version from which new buckets have `shards=auto`, and a bucket remembers that its pipelines keep their order.
 pub const GROWTH_LEVEL: u8 = 15;
 /// Splits leave room for this many shards besides those of the reserved databases. Services create their buckets at their first use.
 const SPARE_SHARDS: usize = 8;
+/// The services whose applications keep state about each shard, which cannot follow a split.
+const SERVICES_WITHOUT_SPLITS: [&str; 3] = ["audit-logs", "blobs", "unique-names"];
 
 /// The setting and the splits of one bucket. Only a bucket whose pipelines keep their order across shards has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +125,12 @@ impl Layout {
         self.auto_shards(bucket).is_some_and(|auto| auto.shard_bytes.is_some() || has_several())
     }
 
+    /// Whether the owner of a bucket has fixed its shards after it has had `shards=auto` or a single one.
+    #[must_use]
+    pub fn has_fixed_shards(&self, bucket: BucketId) -> bool {
+        self.auto_shards(bucket).is_some_and(|auto| auto.shard_bytes.is_none())
+    }
+
     /// Whether the size of a bucket's shards is a reason to split them.
     ///
     /// Each further shard makes requests with several keys dearer, and only a conversion joins shards again. So with the default
@@ -138,10 +146,29 @@ impl Layout {
         bytes != limits::SHARD_BYTES_DEFAULT || nodes > usize::from(entry.policy.replicas.max(shards))
     }
 
+    /// Whether a bucket is splitting, or could begin to without a change of the layout. Others need not prepare for a split.
+    #[must_use]
+    pub fn expects_split(&self, bucket: BucketId) -> bool {
+        self.split_stage(bucket).is_some() || self.splits_by_size(bucket)
+    }
+
+    /// Whether a bucket can have `shards=auto`.
+    #[must_use]
+    pub fn can_split(&self, bucket: BucketId) -> bool {
+        self.strong_policy(bucket).is_ok_and(|(policy, _)| self.check_service(policy).is_ok())
+    }
+
     /// Whether a bucket splits only where that costs its clients nothing. An explicit `shard_bytes` asks for splits by size and by load.
     #[must_use]
     pub fn splits_with_care(&self, bucket: BucketId) -> bool {
         self.shard_bytes(bucket) == Some(limits::SHARD_BYTES_DEFAULT)
+    }
+
+    /// Whether a busy leader is a reason to split a bucket.
+    #[must_use]
+    #[inline]
+    pub fn splits_by_load(&self, bucket: BucketId) -> bool {
+        self.shard_bytes(bucket).is_some_and(|bytes| bytes != limits::SHARD_BYTES_DEFAULT)
     }
 
     /// The rules by which a bucket keeps keys in one shard.
@@ -218,7 +245,10 @@ impl Layout {
             }
             (ShardChange::Set { shard_bytes, expected_epoch }, stage) => {
                 self.check_epoch(expected_epoch)?;
-                check_setting(policy.service == "kv" || self.has_used(GROWTH_LEVEL), shard_bytes)?;
+                if let Some(bytes) = shard_bytes {
+                    self.check_service(policy)?;
+                    check_shard_bytes(bytes)?;
+                }
                 auto.shard_bytes = shard_bytes;
                 auto.is_fixed = is_fixed;
                 auto.stage = stage.filter(|stage| shard_bytes.is_some() || *stage == SplitStage::Doubled);
@@ -243,11 +273,7 @@ impl Layout {
             }
             _ => return Err(Refused::Impossible("the split has ended, or has gone further".to_owned())),
         }
-        if auto == AutoShards::default() {
-            self.auto_shards.remove(&bucket);
-        } else {
-            self.auto_shards.insert(bucket, auto);
-        }
+        self.store_auto_shards(bucket, auto);
         if matches!(change, ShardChange::Finish(_) | ShardChange::Weigh { .. }) {
             self.place(index, epoch, &StandIns::new())
                 .map_err(|error| Refused::Impossible(error.to_string()))?;
@@ -256,18 +282,52 @@ impl Layout {
         Ok(Applied::Changed { epoch })
     }
 
-    /// Gives a bucket the setting of the one that it replaces or follows, unless its owner has fixed its shards.
+    /// Gives a new bucket `shards=auto`, unless it begins with several shards.
+    pub(super) fn let_new_bucket_grow(&mut self, bucket: BucketId) {
+        let has_one_shard = matches!(self.strong_policy(bucket), Ok((_, 1)));
+        if has_one_shard && self.has_used(GROWTH_LEVEL) && self.can_split(bucket) {
+            self.auto_shards.entry(bucket).or_default().shard_bytes = Some(limits::SHARD_BYTES_DEFAULT);
+        }
+    }
+
+    /// Gives a bucket the setting of the strong bucket that it replaces or follows, unless its owner has fixed its shards.
     pub(super) fn pass_shard_bytes_on(&mut self, from: BucketId, to: BucketId) {
-        let Ok((policy, shards)) = self.strong_policy(to) else { return };
-        if self.auto_shards(to).is_some_and(|auto| auto.is_fixed) {
+        let (Ok((_, former_shards)), Ok((policy, shards))) =
+            (self.strong_policy(from), self.strong_policy(to))
+        else {
+            return;
+        };
+        let mut auto = self.auto_shards(to).cloned().unwrap_or_default();
+        if auto.is_fixed {
             return;
         }
-        let had_order = self.orders_across_shards(from) || matches!(self.strong_policy(from), Ok((_, 1)));
         if let Some(shard_bytes) = self.shard_bytes(from) {
-            self.auto_shards.entry(to).or_default().shard_bytes = Some(shard_bytes);
-        } else if had_order && shards > 1 && policy.service == "kv" && self.has_used(GROWTH_LEVEL) {
-            self.auto_shards.entry(to).or_default().is_fixed = true;
+            auto.shard_bytes = Some(shard_bytes);
+        } else if self.has_used(GROWTH_LEVEL) {
+            let keeps_order = former_shards == 1 && shards > 1 && policy.service == "kv";
+            auto.is_fixed = keeps_order || self.has_fixed_shards(from);
+            auto.shard_bytes = None;
         }
+        self.store_auto_shards(to, auto);
+    }
+
+    fn store_auto_shards(&mut self, bucket: BucketId, auto: AutoShards) {
+        if auto == AutoShards::default() {
+            self.auto_shards.remove(&bucket);
+        } else {
+            self.auto_shards.insert(bucket, auto);
+        }
+    }
+
+    fn check_service(&self, policy: &BucketPolicy) -> Result<(), Refused> {
+        let obstacle = if SERVICES_WITHOUT_SPLITS.contains(&policy.service.as_str()) {
+            "the bucket of a built-in application cannot split"
+        } else if policy.service != "kv" && !self.has_used(GROWTH_LEVEL) {
+            "until the upgrade has finished, only a bucket of the service kv can split; see `slipring upgrade status`"
+        } else {
+            return Ok(());
+        };
+        Err(Refused::Impossible(obstacle.to_owned()))
     }
 
     /// The weights of the pieces that the solver places in the table of a bucket that has split.
@@ -305,16 +365,11 @@ impl Layout {
     }
 }
 
-fn check_setting(may_split: bool, shard_bytes: Option<u64>) -> Result<(), Refused> {
-    match shard_bytes {
-        Some(_) if !may_split => Err(Refused::Impossible(
-            "until the upgrade has finished, only a bucket of the service kv can split; see `slipring upgrade status`".to_owned(),
-        )),
-        Some(bytes) if bytes < limits::SHARD_BYTES_MIN => {
-            Err(Refused::Impossible(format!("shard_bytes must be at least {}", limits::SHARD_BYTES_MIN)))
-        }
-        _ => Ok(()),
+fn check_shard_bytes(bytes: u64) -> Result<(), Refused> {
+    if bytes < limits::SHARD_BYTES_MIN {
+        return Err(Refused::Impossible(format!("shard_bytes must be at least {}", limits::SHARD_BYTES_MIN)));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ impl Layout {
         self.databases.add(id);
         self.refit(index)?;
         self.note_founders(id);
+        self.let_new_bucket_grow(id);
         if policy.is_global() {
             self.note_creation(id, name);
         }

@@ -40,6 +40,7 @@ impl Layout {
         self.buckets.entry(bucket).and_modify(|entry| entry.policy = policy.clone());
         self.place(1, 1, &StandIns::new()).map_err(|error| Refused::Impossible(error.to_string()))?;
         self.note_founders(bucket);
+        self.let_new_bucket_grow(bucket);
         Ok(self)
     }
 

@@ -36,7 +36,7 @@ pub struct BucketPolicy {
     pub max_bytes: ::core::option::Option<u64>,
     #[prost(enumeration = "Consistency", tag = "11")]
     pub consistency: i32,
-    /// The Raft groups of a strong bucket: a power of two up to 64, and 1 by default. It cannot change.
+    /// The Raft groups of a strong bucket: a power of two up to 64. Without it, a new bucket has one, and splits as it grows.
     #[prost(uint32, optional, tag = "12")]
     pub shards: ::core::option::Option<u32>,
     #[prost(enumeration = "Scope", tag = "13")]

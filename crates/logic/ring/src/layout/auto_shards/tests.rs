@@ -179,6 +179,54 @@ fn switch(layout: &mut Layout, target: BucketId) {
     layout.change_conversion(1_000, &ConversionChange::Switch { fence: layout.epoch(), at_ms: 0 }).unwrap();
 }
 
+fn create(layout: &mut Layout, name: &str, policy: BucketPolicy) -> BucketId {
+    layout.apply(101, &Command::CreateBucket { name: name.parse().unwrap(), policy }).unwrap();
+    layout.bucket_named(name).unwrap().0
+}
+
+#[test]
+fn new_strong_bucket_grows_unless_it_has_several_shards_or_an_application_relies_on_them() {
+    let founder = NodeEntry { versions: Versions { oldest: 14, newest: GROWTH_LEVEL }, ..entry(1, "zone") };
+    let found = Layout::found(ClusterId::default(), 8, (node(1), founder));
+    let mut layout = found.with_default(&BucketPolicy::strong()).unwrap();
+    assert!(layout.splits_with_care(DEFAULT) && !layout.expects_split(DEFAULT));
+    let of = |service: &str| BucketPolicy { service: service.into(), ..BucketPolicy::strong() };
+    for (name, policy, grows) in [
+        ("plain", BucketPolicy::strong(), true),
+        ("queues", of("queue"), true),
+        ("several", BucketPolicy::strong().with_shards(2), false),
+        ("blobs", of("blobs"), false),
+        ("quorum", BucketPolicy::durable(), false),
+    ] {
+        let bucket = create(&mut layout, name, policy);
+        assert_eq!(layout.splits_with_care(bucket), grows, "{name}");
+    }
+    let (blobs, _) = layout.bucket_named("blobs").unwrap();
+    assert!(change(&mut layout, blobs, AUTO).is_err());
+
+    let (quorum, _) = layout.bucket_named("quorum").unwrap();
+    let converted = begin_conversion(&mut layout, quorum, 1);
+    switch(&mut layout, converted);
+    assert!(layout.splits_with_care(converted));
+}
+
+#[test]
+fn fixed_shard_stays_fixed_in_later_databases_and_through_a_conversion() {
+    let mut layout = with_databases();
+    change(&mut layout, DEFAULT, FIXED).unwrap();
+    let database = open(&mut layout, 1);
+    let converted = begin_conversion(&mut layout, DEFAULT, 1);
+    switch(&mut layout, converted);
+    assert_eq!([database, converted].map(|bucket| layout.shard_bytes(bucket)), [None, None]);
+}
+
+#[test]
+fn bucket_of_a_cluster_that_may_go_back_to_the_previous_release_has_fixed_shards() {
+    let mut layout = cluster(3, 0);
+    let bucket = create(&mut layout, "plain", BucketPolicy::strong());
+    assert_eq!(layout.auto_shards(bucket), None);
+}
+
 #[test]
 fn databases_and_services_get_a_shard_however_others_have_grown() {
     let mut layout = with_databases();

@@ -44,6 +44,16 @@ def test_new_buckets_grow_and_a_restore_keeps_what_their_owner_has_chosen(tmp_pa
         assert shard_bytes(node, *(f"restored-{name}" for name in names)) == [GIB, None, 5 * GIB]
 
 
+def test_repeated_creation_changes_no_choice_of_shards(cluster):
+    node = cluster.nodes[0]
+    choices = {"one": "shards=1", "large": "shard_bytes=5GiB", "usual": "shards=auto"}
+    for name, setting in [*choices.items(), *choices.items(), ("large", "shards=auto")]:
+        strong.create(cluster, name, setting)
+    for name, setting in [("one", "shards=auto"), ("usual", "shards=1"), ("usual", "shard_bytes=5GiB")]:
+        assert "bucket set" in slipring("bucket", "create", name, "--set", setting, node=node, check=False).stderr
+    assert shard_bytes(node, *choices) == [None, 5 * GIB, GIB]
+
+
 def test_program_can_create_its_bucket_again_after_a_split(cluster):
     number = strong.create(cluster, "own")
     strong.client(cluster.nodes[0], number).mset(BALLAST)

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
+use slipring_model::{BucketId, BucketName, BucketPolicy};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{BucketLabels, Force, Internals, Node};
 use slipring_ring::{BucketEntry, Changes, Command, Layout, Spread};
@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::findings::note_bucket;
 use super::json::JsonBody;
 use super::layout::{Progress, progress};
-use super::policy::{self, Splitting};
+use super::policy::{self, ChosenGrowth, Splitting};
 use super::write_scope;
 
 /// The request for a new bucket: a preset, and the fields of the policy that differ from it.
@@ -178,18 +178,19 @@ pub(super) async fn create(
     let preset = preset.map(policy::preset).transpose()?;
     let with_fields = |preset| policy::changed(&preset, creation.policy.clone());
     let policy = Internals::of(&node).policy_for_creation(&creation.name, preset, &with_fields)?;
-    let by_default = (!names_shards).then_some(limits::SHARD_BYTES_DEFAULT);
-    let shard_bytes = splitting.map(|splitting| splitting.shard_bytes(&policy, by_default)).transpose()?;
-    let is_new = node.layout().bucket_named(&creation.name).is_none();
+    let growth = match splitting {
+        Some(splitting) => Some(splitting.for_creation(&policy, names_shards)?),
+        None => names_shards.then_some(ChosenGrowth::Fixed),
+    };
+    let growth =
+        growth.map(|growth| growth.unless_present(&node.layout(), &creation.name)).transpose()?.flatten();
     if let Some(number) = creation.number {
         BucketLabels(&node).create(name.clone(), policy.clone(), number).await?;
     } else {
         node.propose(Command::CreateBucket { name: name.clone(), policy: policy.clone() }).await?;
     }
-    if shard_bytes.is_some() {
-        Internals::of(&node).set_shard_bytes(bucket_of(&node, &creation.name)?, shard_bytes, None).await?;
-    } else if is_new && names_shards {
-        Internals::of(&node).fix_new_shards(bucket_of(&node, &creation.name)?).await?;
+    if let Some(growth) = growth {
+        growth.apply(&node, bucket_of(&node, &creation.name)?).await?;
     }
     let layout = node.layout();
     let number = layout.bucket_named(&creation.name).map(|(id, _)| layout.databases().number_of(id));

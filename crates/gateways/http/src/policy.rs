@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value};
 use slipring_input::{Problem, duration, number, size};
-use slipring_model::{BucketPolicy, limits};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, limits};
+use slipring_node::{Internals, Node};
+use slipring_ring::Layout;
 
 use super::failure::Failure;
 
@@ -44,6 +46,16 @@ impl Splitting {
         Ok((is_auto || shard_bytes.is_some()).then_some(Self { is_auto, shard_bytes }))
     }
 
+    /// The choice for a new bucket with this policy.
+    pub(super) fn for_creation(
+        self,
+        policy: &BucketPolicy,
+        names_shards: bool,
+    ) -> Result<ChosenGrowth, Failure> {
+        self.shard_bytes(policy, (!names_shards).then_some(limits::SHARD_BYTES_DEFAULT))?;
+        Ok(ChosenGrowth::Auto(self.shard_bytes))
+    }
+
     /// The new `shard_bytes` of a bucket with this policy and this present value.
     pub(super) fn shard_bytes(self, policy: &BucketPolicy, present: Option<u64>) -> Result<u64, Failure> {
         let bytes = self.shard_bytes.or(present).unwrap_or(limits::SHARD_BYTES_DEFAULT);
@@ -61,6 +73,44 @@ impl Splitting {
         } else {
             Ok(bytes)
         }
+    }
+}
+
+/// What the creator of a bucket has said about its splits.
+#[derive(Clone, Copy)]
+pub(super) enum ChosenGrowth {
+    /// It has named a number of shards.
+    Fixed,
+    /// It has asked for `shards=auto`, perhaps with a `shard_bytes`.
+    Auto(Option<u64>),
+}
+
+impl ChosenGrowth {
+    /// Returns `None` if the bucket exists as chosen, so that a repeated creation changes nothing.
+    pub(super) fn unless_present(self, layout: &Layout, name: &str) -> Result<Option<Self>, Error> {
+        let Some((bucket, _)) = layout.bucket_named(name) else { return Ok(Some(self)) };
+        match (self, layout.shard_bytes(bucket)) {
+            (Self::Fixed, None) | (Self::Auto(None), Some(_)) => Ok(None),
+            (Self::Auto(chosen), present) if chosen.is_some() && chosen == present => Ok(None),
+            _ => {
+                let message = format!(
+                    "the bucket \"{name}\" exists with other shards or shard_bytes; nothing was changed: use `slipring bucket set`"
+                );
+                Err(Error::new(ErrorKind::Conflict, message))
+            }
+        }
+    }
+
+    /// Gives the choice to a new bucket, if that differs from the default.
+    pub(super) async fn apply(self, node: &Node, bucket: BucketId) -> Result<(), Error> {
+        let shard_bytes = match self {
+            Self::Fixed => None,
+            Self::Auto(bytes) => bytes.or(Some(limits::SHARD_BYTES_DEFAULT)),
+        };
+        if node.layout().shard_bytes(bucket) == shard_bytes {
+            return Ok(());
+        }
+        Internals::of(node).set_shard_bytes(bucket, shard_bytes, None).await
     }
 }
 

@@ -267,16 +267,6 @@ impl<'n> Internals<'n> {
         })
     }
 
-    /// Ends the `shards=auto` that a new bucket has by default, because its creator has named a number of shards.
-    pub fn fix_new_shards(self, bucket: BucketId) -> Boxed<'n, Result<(), Error>> {
-        Boxed::new(async move {
-            if self.node.layout().shard_bytes(bucket).is_none() {
-                return Ok(());
-            }
-            self.set_shard_bytes(bucket, None, None).await
-        })
-    }
-
     /// The counters to which a gateway adds the commands and the errors of a bucket.
     #[must_use]
     pub fn bucket_counters(self, bucket: BucketId) -> Arc<BucketCounters> {

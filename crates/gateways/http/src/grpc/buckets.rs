@@ -14,6 +14,7 @@ use super::deadline::Deadline;
 use super::failure::{UNKNOWN, check_observer, invalid, proposal_failed, wrong_response};
 use super::generated::v1;
 use super::no_such_bucket;
+use crate::policy::ChosenGrowth;
 
 /// The message of `DEADLINE_EXCEEDED`, if the deadline passes while the layout group decides.
 const LATE: &str =
@@ -40,15 +41,18 @@ impl v1::BucketsService for Buckets {
         };
         let with_fields = |preset| policy_of(preset, fields.clone());
         let policy = Internals::of(&self.0).policy_for_creation(&request.name, preset, &with_fields)?;
-        let is_new = self.0.layout().bucket_named(&request.name).is_none();
+        let growth =
+            fields.shards.map(|_| ChosenGrowth::Fixed.unless_present(&self.0.layout(), &request.name));
+        let growth = growth.transpose().map_err(proposal_failed)?.flatten();
         let command = Command::CreateBucket { name: name.clone(), policy: policy.clone() };
         let applied = deadline.within(self.0.propose(command), UNKNOWN, LATE).await?;
         match applied.map_err(proposal_failed)? {
             Applied::Bucket(id) => {
-                if is_new && fields.shards.is_some() {
-                    let fixed =
-                        deadline.within(Internals::of(&self.0).fix_new_shards(id), UNKNOWN, LATE).await?;
-                    fixed.map_err(proposal_failed)?;
+                if let Some(growth) = growth {
+                    deadline
+                        .within(growth.apply(&self.0, id), UNKNOWN, LATE)
+                        .await?
+                        .map_err(proposal_failed)?;
                 }
                 let bucket =
                     Some(described(self.0.layout().databases().number_of(id), name.to_string(), &policy));

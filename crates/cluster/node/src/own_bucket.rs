@@ -59,7 +59,14 @@ impl Node {
                 self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await;
             // A member with other defaults may have been faster.
             if self.bucket_named(name).is_none() {
-                created?;
+                // To the caller, a conflict would mean that another client has its lock.
+                created.map_err(|error| match error.kind {
+                    ErrorKind::Conflict => Error::new(
+                        ErrorKind::Invalid,
+                        format!("the request needs the bucket \"{name}\": {error}"),
+                    ),
+                    _ => error,
+                })?;
             }
             // A member that does not know the bucket yet would refuse the request.
             self.poll_members().await;

@@ -199,7 +199,9 @@ impl Edit {
             Self::ShardBytes { bucket, shard_bytes, .. } => {
                 let rule = shard_bytes
                     .map_or_else(|| "fixed".to_owned(), |bytes| format!("split above {bytes} bytes"));
-                format!("shards of bucket {}: {rule}", layout.databases().number_of(*bucket))
+                // The target of a conversion has no number yet.
+                let shown = layout.conversions().of_target(*bucket).map_or(*bucket, |running| running.source);
+                format!("shards of bucket {}: {rule}", layout.databases().number_of(shown))
             }
             Self::SizeLimit { bucket, limit, .. } => {
                 format!(

@@ -87,11 +87,11 @@ impl Deletion {
 }
 
 impl Replica {
-    /// Notes the deletions of the entry that is being applied. Unless a split intervenes, the next leader can find them in its log.
+    /// Notes the deletions of the entry that is being applied. Without `shards=auto`, the next leader can find them in its log.
     #[inline]
     pub(super) fn note_applied_deletions(&mut self, ctx: &ReplicaContext<'_>, changes: &[u8], revision: u64) {
         let (id, before) = (ctx.shard.id, self.raft.applied().1.revision);
-        if self.applied_deletions.is_none() && !ctx.view.layout.expects_split(id.bucket) {
+        if self.applied_deletions.is_none() && ctx.view.layout.shard_bytes(id.bucket).is_none() {
             return;
         }
         self.applied_deletions.take_if(|known| !known.end_at(before));

@@ -140,7 +140,7 @@ impl ToServer<'_> {
         }
         if differences.count > 0 {
             say!(
-                "KEYS DIFFER: {}; if another client has written to the target, --replace fills it again",
+                "KEYS DIFFER: {}; if the target has evicted keys or another client has written to it, --replace fills it again",
                 differences.text()
             );
             return Ok(());
@@ -182,7 +182,7 @@ impl Run<'_> {
             if is_outdated(&error) && (is_patient || attempts < ATTEMPTS) {
                 self.tell("restarting", &format!("{error}; the export takes a new snapshot"))?;
             } else if !(is_patient && error.is::<Lost>()) {
-                return Err(error);
+                return Err(if error.is::<Lost>() { error.context("the target has failed") } else { error });
             } else if !std::mem::replace(&mut is_waiting, true) {
                 self.tell("waiting", &format!("the target has failed: {error:#}; the export waits for it"))?;
                 self.progress.waiting("waiting for the target");

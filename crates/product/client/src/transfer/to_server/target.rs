@@ -89,7 +89,7 @@ impl Target {
         ensure!(field(&info, "role") != "slave", "the target {address} is a replica; name its primary");
         ensure!(
             matches!(field(&info, "maxmemory"), "0" | "") || policy == "noeviction",
-            "the target {address} evicts keys by {policy:?}; run CONFIG SET maxmemory-policy noeviction there until the switch"
+            "the target {address} evicts keys by {policy:?}; run CONFIG SET maxmemory-policy noeviction there until the switch, and add --replace if it has evicted exported keys"
         );
         Ok(())
     }
@@ -144,7 +144,7 @@ impl Target {
     }
 
     fn execute(&mut self) -> anyhow::Result<()> {
-        const OVERTAKEN: &str = "another export or client has changed the cursor in the target, or has emptied the target; stop that one";
+        const OVERTAKEN: &str = "another export or client has changed the cursor in the target, or the target has evicted it; stop that one, or turn eviction off";
         let commands = std::mem::take(&mut self.queued);
         self.queued_bytes = 0;
         ensure!(self.watch_cursor()? == self.stored, OVERTAKEN);

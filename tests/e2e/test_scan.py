@@ -72,7 +72,7 @@ def test_cursors_are_small_and_pages_as_large_as_asked_for(filled):
         assert all(count <= len(keys) <= 2 * count for cursor, keys in walk if cursor), count
         assert count == 1 or {key for _, keys in walk for key in keys} == wanted
     assert set(client.scan_iter(match="k:*", count=1_000)) == wanted
-    assert client.scan(CURSORS - 1)[0] == 0
+    assert client.scan(CURSORS - 2**16)[0] == 0
     for wrong in (CURSORS, 2**64 - 1, 2**64, -1):
         with pytest.raises(redis.ResponseError, match="invalid cursor"):
             client.scan(wrong)

@@ -30,7 +30,7 @@ impl Layout {
         }
         if self.buckets.len() >= limits::BUCKETS_MAX {
             return Err(Refused::Impossible(format!(
-                "a cluster has at most {} buckets",
+                "a cluster has at most {} buckets; delete one, or separate data by prefixes of keys",
                 limits::BUCKETS_MAX
             )));
         }

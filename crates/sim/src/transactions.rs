@@ -197,7 +197,7 @@ impl Client {
         if self.all.has_size_limit() {
             let result = match self.guest.rng.u8(..100) {
                 0 => self.take_snapshot().await,
-                1..4 => self.rename_freight().await,
+                1..3 => self.rename_freight().await,
                 _ => Ok(()),
             };
             self.note_broken(result);

@@ -9,11 +9,11 @@ use slipring_model::bucket::{Eviction, SizeLimit};
 
 use super::{Client, words};
 
-const ELEMENTS: usize = 150;
+const ELEMENTS: usize = 400;
 const ELEMENT_BYTES: usize = 1_000;
 const NAMES: usize = 4;
 /// Both lists, and the short ones of a whole run.
-const MAX_BYTES: u64 = 420_000;
+const MAX_BYTES: u64 = 1 << 20;
 /// Renames the list with the first name that exists, and replies with the lengths of all. It creates the list if it gets a length.
 const RENAME: &str = "local lengths, from = {} for number = 1, ARGV[2] do local length = redis.call('LLEN', ARGV[1] .. number) \
                       if length > 0 then from = ARGV[1] .. number lengths[#lengths + 1] = length end end \

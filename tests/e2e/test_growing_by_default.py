@@ -4,11 +4,11 @@ import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from test_shard_splits import BALLAST
 
 import strong
 from backups import backup, running
 from conftest import PATIENCE, slipring, wait_until
-from test_shard_splits import BALLAST
 from test_types import first_difference
 from wire import Wire
 

@@ -177,7 +177,7 @@ def test_rolling_upgrade_loses_no_write_and_finishes_by_itself(earlier):
     wait_until("cluster clients see each key once", lambda: are_counted_once(earlier))
 
 
-def test_buckets_change_their_names_numbers_and_kinds_during_an_upgrade(earlier):
+def test_buckets_change_their_names_and_numbers_during_an_upgrade(earlier):
     """Each step goes through the first node, which is upgraded, and then through the last, which is upgraded last."""
     first, _, last = earlier.nodes
     slipring("bucket", "create", "name-0", "--number", "5", "--preset", "durable", node=first)
@@ -189,16 +189,32 @@ def test_buckets_change_their_names_numbers_and_kinds_during_an_upgrade(earlier)
     steps = itertools.count()
     for upgraded in earlier.nodes:
         restart_with(BINARY, upgraded)
-        for node, preset in ((first, "strong"), (last, "durable")):
+        for node in (first, last):
             step = next(steps)
             name = f"name-{step + 1}"
             slipring("bucket", "rename", f"name-{step}", name, node=node)
-            slipring("bucket", "convert", name, "--preset", preset, "--wait", node=node)
             assert strong.client(node, 0).swapdb(5, 6)
             values = {5: values[6], 6: values[5]}
             for reader in earlier.nodes:
                 assert {number: answered(lambda: strong.client(reader, number).get("key")) for number in values} == values
                 assert values[described(reader, name)["number"]] == b"renamed"
+
+
+@pytest.mark.parametrize("upgraded", [0, -1], ids=["first", "last"])
+def test_conversion_waits_for_the_end_of_an_upgrade(earlier, upgraded):
+    """The node with the lowest index usually leads the layout group, so each release drives the conversion once."""
+    node = earlier.nodes[upgraded]
+    slipring("bucket", "create", "orders", "--number", "5", "--preset", "durable", node=node)
+    answered(lambda: strong.client(node, 5).set("before", "1"))
+    restart_with(BINARY, node)
+    slipring("bucket", "convert", "orders", "--preset", "strong", node=node)
+    wait_until("it waits", lambda: "finished its upgrade" in slipring("bucket", "convert", "orders", node=node).stdout)
+    answered(lambda: strong.client(node, 5).set("during", "2"))
+    for other in earlier.nodes:
+        if other is not node:
+            restart_with(BINARY, other)
+    wait_until("it has switched", lambda: described(node, "orders")["policy"].get("consistency") == "strong")
+    assert answered(lambda: strong.client(node, 5).mget("before", "during")) == [b"1", b"2"]
 
 
 def test_upgraded_cluster_stores_the_settings_on_which_its_members_agree(earlier):

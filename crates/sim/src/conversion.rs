@@ -178,7 +178,7 @@ fn disturb(
     let member = (driver + 1) % HOSTS;
     let other = (driver + 2) % HOSTS;
     let has_fence =
-        |world: &mut World| world.layouts().any(|(_, layout)| layout.conversions().fenced().is_some());
+        |world: &mut World| world.layouts().any(|(_, layout)| layout.conversion_fence().is_some());
     if fault != Fault::CutLink {
         let is_fenced = world.run_until(if rng.bool() { rng.u64(..400) } else { 3_000 }, has_fence)?;
         world.run_for(rng.u64(..100))?;
@@ -197,7 +197,7 @@ fn disturb(
             cut(world, member, &[driver, other]);
             let served = node(world, other)?;
             let is_lifted =
-                world.run_until(PAUSE_MS_MAX, |_| served.layout().conversions().fenced().is_none())?;
+                world.run_until(PAUSE_MS_MAX, |_| served.layout().conversion_fence().is_none())?;
             require(is_lifted, "short_pause", || "a silent member has prolonged the fence".to_owned())?;
         }
         Fault::IsolatedDriver => cut(world, driver, &[member, other]),

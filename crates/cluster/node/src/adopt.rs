@@ -50,7 +50,7 @@ pub(crate) fn prepare(
             || stores.open(*id, entry, layout.bits()).inspect(|new| new.pass_counter(floor)).map(Arc::new);
         let bucket = known.map_or_else(open, Ok).map_err(|error| format!("cannot open a bucket: {error}"))?;
         bucket.name.set(&entry.name);
-        bucket.capture.follow(layout.conversions().of_source(*id));
+        bucket.capture.follow(layout, *id);
         bucket.quorum().resize(entry.policy.max_bytes);
         buckets.insert(*id, bucket);
     }

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
 use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, StateKind};
-use slipring_repair::{CONVERSION_SERVICE, ConversionProgress, Converter, drive_conversions};
+use slipring_repair::{CONVERSION_SERVICE, ConversionProgress, Converter, RaiseFence, drive_conversions};
 use slipring_requests::CallOptions;
 use slipring_ring::{Amendment, ConversionChange, ConversionOutcome, Layout, Proposal};
 use slipring_service::RedisReply;
@@ -15,6 +15,7 @@ use slipring_tasks::{Boxed, block_in_place};
 use tokio::time::timeout;
 
 use crate::application::Application;
+use crate::fences::Fencer;
 use crate::history::Edit;
 use crate::internals::Internals;
 use crate::node::Node;
@@ -111,8 +112,14 @@ impl<'n> BucketConversions<'n> {
         let node = self.0.clone();
         let converter = Arc::new(node.running.repair.converter(&node.running.requests));
         Internals::of(&node).add_application(&converter);
-        let check = Box::new(move |bucket| check_applications(node.clone(), bucket));
-        self.0.run_worker("conversion", drive_conversions(converter, check));
+        let raise: RaiseFence = Box::new(move |bucket| {
+            let node = node.clone();
+            Box::pin(async move {
+                check_applications(node.clone(), bucket).await?;
+                Fencer::of(&node)?.raise_for_conversion(bucket).await
+            })
+        });
+        self.0.run_worker("conversion", drive_conversions(converter, raise));
     }
 
     fn converter(self) -> Result<Arc<Converter>, Error> {

@@ -1,6 +1,7 @@
 //! Changes the labels of buckets under a fence, so that no node uses the former labels afterwards.
 //!
 //! The node of the client drives the steps of `ring`'s fence. If it dies, the leader of the layout group lifts the fence.
+//! The driver of a conversion raises and seals its fence here too, but copies the last changes before it commits.
 //!
 //! Invariant: the change commits only after a majority of each shard's replicas knows the seal, and its leader has applied all
 //! earlier writes. A member that has missed the seal therefore commits no entry, and its requests are rejected.
@@ -17,6 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{Backoff, BucketId, Error, ErrorKind, NodeId};
+use slipring_repair::RaisedFence;
 use slipring_ring::{Amendment, Applied, FenceChange, Layout, Proposal, Replica, Switch};
 use slipring_service::RedisReply;
 use slipring_tasks::{Boxed, block_in_place, coarse_sleep};
@@ -139,6 +141,33 @@ impl Fencer {
         if buckets.is_empty() && matches!(switch, Switch::Labels(_)) {
             return Ok(());
         }
+        let raised = self.raise(buckets, members).await?;
+        let committed = self.seal_and_commit(&raised, switch).await;
+        if committed.is_err() {
+            self.lift(raised.id, raised.patience).await;
+        }
+        // A member that does not answer now still knows the seal, so its clients wait for the commit.
+        drop(self.ask_all(&raised.members, &Question { epoch: committed?, drained: BTreeSet::new() }).await);
+        Ok(())
+    }
+
+    /// Pauses the clients of a conversion's source. The caller commits the fence, or lifts it.
+    pub(crate) async fn raise_for_conversion(
+        self: Arc<Self>,
+        source: BucketId,
+    ) -> Result<RaisedFence, Error> {
+        let members = self.responsive_members().await?;
+        let raised = self.raise([source].into(), members).await;
+        let raised = raised.map_err(|(Failure::Passing(error) | Failure::Final(error))| error)?;
+        Ok(RaisedFence {
+            id: raised.id,
+            age: raised.proposed_at.elapsed(),
+            seal: Box::pin(async move { self.seal(&raised).await }),
+        })
+    }
+
+    async fn raise(&self, buckets: BTreeSet<BucketId>, members: BTreeSet<NodeId>) -> Result<Raised, Failure> {
+        let layout = self.node.layout();
         check_majorities(&layout, self.node.layout_group().voters, &buckets, &members)
             .map_err(Failure::Final)?;
         if layout.label_fences().running().is_some() {
@@ -146,37 +175,39 @@ impl Fencer {
         }
         self.barrier(&buckets).await?;
         let id = u64::from_le_bytes(self.node.running.local.peering.own.entropy.bytes());
-        let began = Instant::now();
-        let raised = self.propose(FenceChange::Raise(id, buckets.clone()), FIRST_STEP_PATIENCE).await;
-        let raising = if raised.is_ok() { began.elapsed() } else { Duration::ZERO };
-        let patience = (raising * STEP_PATIENCE_FACTOR).clamp(PROPOSAL_PATIENCE, FIRST_STEP_PATIENCE);
-        let committed = match raised {
-            Ok(epoch) => self.run_fence(Raised { id, epoch, patience }, switch, &buckets, &members).await,
-            Err(error) => Err(error.into()),
-        };
-        if committed.is_err() {
-            // If this fails too, the leader of the layout group lifts it.
-            drop(self.propose(FenceChange::Lift(id), patience).await);
+        let proposed_at = Instant::now();
+        match self.propose(FenceChange::Raise(id, buckets.clone()), FIRST_STEP_PATIENCE).await {
+            Ok(epoch) => {
+                let patience = (proposed_at.elapsed() * STEP_PATIENCE_FACTOR)
+                    .clamp(PROPOSAL_PATIENCE, FIRST_STEP_PATIENCE);
+                Ok(Raised { id, epoch, buckets, members, proposed_at, patience })
+            }
+            Err(error) => {
+                self.lift(id, PROPOSAL_PATIENCE).await;
+                Err(error.into())
+            }
         }
-        // A member that does not answer now still knows the seal, so its clients wait for the commit.
-        drop(self.ask_all(&members, &Question { epoch: committed?, drained: BTreeSet::new() }).await);
-        Ok(())
+    }
+
+    async fn lift(&self, id: u64, patience: Duration) {
+        // If this fails, the leader of the layout group lifts it.
+        drop(self.propose(FenceChange::Lift(id), patience).await);
+    }
+
+    async fn seal(&self, raised: &Raised) -> Result<(), Error> {
+        let Raised { buckets, members, .. } = raised;
+        // Safety needs only the seal. This step spares the requests in flight its rejection.
+        self.ask_all(members, &Question { epoch: raised.epoch, drained: buckets.clone() }).await?;
+        let epoch = self.propose(FenceChange::Seal(raised.id), raised.patience).await?;
+        self.ask_all(members, &Question { epoch, drained: BTreeSet::new() }).await?;
+        // The replicas may have changed since the first check.
+        check_majorities(&self.node.layout(), self.node.layout_group().voters, buckets, members)
     }
 
     /// Returns the epoch of the commit.
-    async fn run_fence(
-        &self,
-        Raised { id, epoch, patience }: Raised,
-        mut switch: Switch,
-        buckets: &BTreeSet<BucketId>,
-        members: &BTreeSet<NodeId>,
-    ) -> Result<u64, Failure> {
-        // Safety needs only the seal. This step spares the requests in flight its rejection.
-        self.ask_all(members, &Question { epoch, drained: buckets.clone() }).await?;
-        let epoch = self.propose(FenceChange::Seal(id), patience).await?;
-        self.ask_all(members, &Question { epoch, drained: BTreeSet::new() }).await?;
-        // The replicas may have changed since the first check.
-        check_majorities(&self.node.layout(), self.node.layout_group().voters, buckets, members)?;
+    async fn seal_and_commit(&self, raised: &Raised, mut switch: Switch) -> Result<u64, Failure> {
+        let Raised { id, ref buckets, .. } = *raised;
+        self.seal(raised).await?;
         let last_revision = self.barrier(buckets).await?;
         if let Switch::Rewind { revision, .. } = &mut switch {
             *revision = self.pass_revision(buckets, last_revision).await?;
@@ -298,7 +329,11 @@ impl Fencer {
 
     async fn lift_abandoned(self: Arc<Self>) {
         let routing = &self.node.running.local.routing;
-        let current = || routing.load().layout.label_fences().running().cloned();
+        // Each driver of a conversion first lifts the fence of its predecessor, and limits the time of its own.
+        let current = || {
+            let layout = &routing.load().layout;
+            layout.label_fences().running().filter(|_| layout.conversion_fence().is_none()).cloned()
+        };
         let mut epochs = routing.epochs();
         while epochs.wait_for(|_| current().is_some()).await.is_ok() {
             let fence = current();
@@ -328,6 +363,10 @@ struct Raised {
     id: u64,
     /// The first layout with the fence.
     epoch: u64,
+    buckets: BTreeSet<BucketId>,
+    /// The members that have answered before it was raised.
+    members: BTreeSet<NodeId>,
+    proposed_at: Instant,
     /// The time for each further step of the layout group.
     patience: Duration,
 }

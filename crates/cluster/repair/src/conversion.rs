@@ -2,19 +2,17 @@
 //!
 //! Reading order: `drive` runs on the leader of the layout group, and `member` answers its questions on every node. `copier` keeps
 //! the target equal to the source. It reads and writes through `buckets`, and `translate` gives each key its new form.
-//! `delays` says how long a fence may last.
 //!
 //! Invariant: a record in which the two buckets differ is in a dirty set, of the driver or of a replica.
 
 mod buckets;
 mod copier;
-mod delays;
 mod drive;
 mod member;
 mod message;
 mod moved_keys;
 mod translate;
 
-pub use drive::{SwitchCheck, drive_conversions};
+pub use drive::{RaiseFence, RaisedFence, drive_conversions};
 pub use member::Converter;
 pub use message::{CONVERSION_SERVICE, ConversionProgress};

@@ -33,7 +33,9 @@ mod wholeness;
 
 pub use anti_entropy::LEAF_RECORDS;
 pub use backup::Backup;
-pub use conversion::{CONVERSION_SERVICE, ConversionProgress, Converter, SwitchCheck, drive_conversions};
+pub use conversion::{
+    CONVERSION_SERVICE, ConversionProgress, Converter, RaiseFence, RaisedFence, drive_conversions,
+};
 pub use global::{Global, Membership, OtherClusters, UnsentKeys};
 pub use journal::Journal;
 pub use moves::HeldPartitions;

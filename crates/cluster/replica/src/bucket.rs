@@ -33,7 +33,7 @@ pub use quorum::summary::Compared;
 pub use quorum::upkeep::{DropTimes, Dropped};
 pub use quorum::writer::Writer;
 pub use records::RecordStore;
-pub use records::capture::{Capture, DirtySet, PAUSE_MAX, switching};
+pub use records::capture::{Capture, DirtySet, switching};
 pub use records::execution::{CellAddress, Executed, StampClock};
 pub use records::indexes::first_of;
 pub use records::inspect::Outline;

@@ -17,8 +17,8 @@ mod view;
 pub use bucket::{
     Allowance, AwaitedKeys, Bucket, Capture, CellAddress, Clearing, Committed, Compared, DirtySet, Divided,
     DropTimes, Dropped, EvictableKey, Executed, Fetching, KeySample, KeyTotals, KeyUses, MigrationStep,
-    Notes, ObjectMove, Outline, PAUSE_MAX, Page, Proposal, Proposed, Purpose, QuorumReplica, RecordStore,
-    Refusal, ShardPage, ShardState, ShardTable, StampClock, TableUsage, Taken, TtlChange, USE_SEGMENTS,
+    Notes, ObjectMove, Outline, Page, Proposal, Proposed, Purpose, QuorumReplica, RecordStore, Refusal,
+    ShardPage, ShardState, ShardTable, StampClock, TableUsage, Taken, TtlChange, USE_SEGMENTS,
     UnfinishedFetch, Use, UseTracking, Wiped, Workspace, Writer, changes, dead_cells, fetched, first_of,
     keys_of, locks, switching, transaction,
 };

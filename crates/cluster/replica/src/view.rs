@@ -144,11 +144,8 @@ impl View {
     /// The id that a bucket has after its conversions and rewinds. `None` while its requests must wait at a fence.
     #[inline]
     pub fn unfenced(&self, bucket: BucketId) -> Option<BucketId> {
-        let conversions = self.layout.conversions();
-        let current = conversions.current_id(bucket);
-        let is_paused = conversions.fenced() == Some(current)
-            && self.bucket(current).is_some_and(|known| known.bucket.capture.is_paused());
-        (!is_paused && !self.layout.label_fences().pauses(current)).then_some(current)
+        let current = self.layout.conversions().current_id(bucket);
+        (!self.layout.label_fences().pauses(current)).then_some(current)
     }
 
     /// The number of copies of each key that a bucket's policy asks for.

@@ -1,4 +1,4 @@
-//! Requests at the fence of a conversion or of a change of labels: new ones wait, and then use the bucket that has taken the place of theirs.
+//! Requests at a fence: new ones wait, and then use the bucket that has taken the place of theirs.
 //!
 //! The owner of a turn waits before it adds requests, because it orders them by the kind of the bucket.
 
@@ -9,11 +9,7 @@ use slipring_replica::{View, switching};
 
 use crate::call::CallOptions;
 use crate::in_flight::Entry;
-use crate::labels::relabeled;
 use crate::requests::Requests;
-
-/// The interval at which a waiting request checks whether the pause has ended by itself.
-const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Requests {
     /// The current id of a bucket, unless its requests must wait.
@@ -41,16 +37,12 @@ impl Requests {
             if let Some(current) = view.unfenced(bucket) {
                 // The client may have found the bucket by its former name.
                 let is_renamed = name_in(&view).is_some_and(|present| Some(present) != name);
-                return if is_renamed { Err(relabeled()) } else { Ok(current) };
+                return if is_renamed { Err(switching()) } else { Ok(current) };
             }
-            local.routing.at_least(view.epoch() + 1, CHECK_INTERVAL).await;
+            local.routing.at_least(view.epoch() + 1, deadline.since(local.now())).await;
             let now = local.now();
             if now >= deadline {
-                return Err(if view.layout.label_fences().running().is_some() {
-                    relabeled()
-                } else {
-                    switching()
-                });
+                return Err(switching());
             }
             options.deadline = Some(deadline.since(now));
         }

@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use futures::future::Either;
 use slipring_model::{BucketId, Error};
-use slipring_replica::View;
+use slipring_replica::{View, switching};
 
 tokio::task_local! {
     /// The epoch under which this task has looked its buckets up.
@@ -48,7 +48,7 @@ pub fn check_resolved(view: &View, bucket: BucketId) -> Result<(), Error> {
 
 fn check_after_fence(view: &View, bucket: BucketId) -> Result<(), Error> {
     if view.layout.label_fences().seals(bucket) {
-        return Err(relabeled());
+        return Err(switching());
     }
     check_epoch(view, bucket, resolved_at().unwrap_or(view.epoch()))
 }
@@ -59,10 +59,5 @@ fn check_after_fence(view: &View, bucket: BucketId) -> Result<(), Error> {
 /// `Unavailable`: its client may mean another bucket.
 #[inline]
 pub fn check_epoch(view: &View, bucket: BucketId, epoch: u64) -> Result<(), Error> {
-    if epoch < view.layout.label_fences().since(bucket) { Err(relabeled()) } else { Ok(()) }
-}
-
-#[cold]
-pub(crate) fn relabeled() -> Error {
-    Error::unavailable("the bucket is being swapped, renamed or rewound; nothing was done: try again")
+    if epoch < view.layout.label_fences().since(bucket) { Err(switching()) } else { Ok(()) }
 }

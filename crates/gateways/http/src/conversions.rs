@@ -160,7 +160,7 @@ async fn describe(node: &Node, name: &str) -> Result<ConversionReply, Failure> {
         return Ok(ConversionReply { state, policy: entry.policy.clone(), progress: None, problem });
     };
     let copy = BucketConversions(node).progress(running.target).await?;
-    let state = match running.fence {
+    let state = match layout.conversion_fence() {
         Some(_) => "switching",
         None if copy.percent == 100 => "catching_up",
         None => "copying",

@@ -53,7 +53,7 @@ pub use backups::{
 };
 pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
-pub use conversions::{Conversion, ConversionChange, ConversionOutcome, Conversions};
+pub use conversions::{CONVERSION_LEVEL, Conversion, ConversionChange, ConversionOutcome, Conversions};
 pub use databases::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labels};
 pub use deferral::Deferral;
 pub use fences::{FenceChange, LabelFence, LabelFences, Switch};

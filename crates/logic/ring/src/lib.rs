@@ -27,7 +27,7 @@ pub use layout::{
     BucketHistory, FenceChange, Label, LabelFence, LabelFences, LabelMap, LabelRecord, LimitRecord, Switch,
 };
 #[doc(hidden)]
-pub use layout::{Conversion, ConversionChange, ConversionOutcome, Conversions};
+pub use layout::{CONVERSION_LEVEL, Conversion, ConversionChange, ConversionOutcome, Conversions};
 #[doc(hidden)]
 pub use layout::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labels};
 pub use layout::{

@@ -120,8 +120,8 @@ impl<'w> Cluster<'w> {
                 &format!("{} ({}, {:?}{vote}); ", entry.addresses.name, id.short(), entry.role.state);
         }
         description += &format!("{} moves", layout.moves().count());
-        if let Some(running) = layout.conversions().running() {
-            description += if running.fence.is_some() { "; a fence" } else { "; a conversion" };
+        if layout.conversions().running().is_some() {
+            description += if layout.conversion_fence().is_some() { "; a fence" } else { "; a conversion" };
         }
         if description != self.noted {
             self.world.journal.note(format_args!("{description}"));

@@ -89,7 +89,7 @@ impl Buckets<'_> {
         let bucket = scan.0.bucket;
         let view = self.converter.local.view();
         // Planted bug: the last copy of a conversion reads only one replica.
-        let asks_one = planted("LastCopyFromOneReplica") && view.layout.conversions().fenced().is_some();
+        let asks_one = planted("LastCopyFromOneReplica") && view.layout.conversion_fence().is_some();
         let mut shares = BTreeMap::<NodeId, Vec<Selector>>::new();
         for selector in &scan.0.selectors {
             let (known, place) = view.place(bucket, selector.start()).ok_or_else(outdated)?;

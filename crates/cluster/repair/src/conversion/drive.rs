@@ -3,7 +3,6 @@
 //! Invariant: the last collection of dirty records begins after every member has sealed the source, and every shard has applied
 //! the writes from before its seal.
 
-use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +11,13 @@ use futures::future::BoxFuture;
 use slipring_layout_group::ProposeError;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Backoff, BucketId, Error, ErrorKind, SLOT_COUNT, planted};
-use slipring_replica::PAUSE_MAX;
 use slipring_requests::check_handed_off;
-use slipring_ring::{Amendment, Applied, Conversion, ConversionChange, Proposal};
+use slipring_ring::{Amendment, Applied, Conversion, ConversionChange, FenceChange, Proposal, Switch};
 use slipring_tasks::{Boxed, warn_limited};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::buckets::Buckets;
 use super::copier::Copier;
-use super::delays::Delays;
 use super::member::{Converter, behind, outdated};
 use super::message::{ConversionProgress, Task};
 use super::translate::Translation;
@@ -29,12 +26,19 @@ use super::translate::Translation;
 const FEW_RECORDS: usize = 256;
 /// After so many other rounds in a row, the writers are too fast, or the cluster is slower than assumed.
 const LONG_ROUNDS_MAX: u32 = 4;
+/// On fast disks and networks, a round of this length is short.
+const SHORT_ROUND: Duration = Duration::from_millis(150);
+/// On fast disks and networks, the time from the proposal of a fence to that of its end. The layout group needs the rest of a second.
+const FENCE_TIME: Duration = Duration::from_millis(750);
+/// In a slow cluster, a round and a fence may take as long as this many changes of the layout. Those consist of the same syncs and
+/// round trips, but copy nothing, so busy writers cannot prolong their own pause.
+const ROUND_LAYOUT_CHANGES: u32 = 2;
+const FENCE_LAYOUT_CHANGES: u32 = 8;
+const FENCE_TIME_MAX: Duration = Duration::from_secs(60);
 /// If a change of the layout takes longer, not even the first fence assumes a fast cluster.
 const SLOW_LAYOUT_CHANGE: Duration = Duration::from_millis(500);
 /// The time for a change of the layout. It takes many syncs in a row, so slow disks exceed the usual patience.
 const LAYOUT_PATIENCE: Duration = Duration::from_secs(30);
-/// The rounds before the seal, in which the last requests end.
-const DRAIN_ROUNDS_MAX: usize = 2;
 /// The least time for the comparison between two rounds.
 const COMPARE_TIME: Duration = Duration::from_millis(200);
 /// The rest of a node that has nothing to do for a conversion.
@@ -43,18 +47,28 @@ const REST: Duration = Duration::from_millis(50);
 const RETRY_DELAYS: (Duration, Duration) = (REST, Duration::from_secs(2));
 const FENCE_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
-/// Checks that the applications of the node let a bucket get another id.
-pub type SwitchCheck = Box<dyn Fn(BucketId) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
+/// Raises the node's fence around a bucket, if its applications let that bucket get another id.
+pub type RaiseFence = Box<dyn Fn(BucketId) -> BoxFuture<'static, Result<RaisedFence, Error>> + Send + Sync>;
+
+/// A fence that pauses the clients of a bucket.
+pub struct RaisedFence {
+    /// Its id in the layout.
+    pub id: u64,
+    /// The time for which clients have paused so far.
+    pub age: Duration,
+    /// Waits for the requests in flight, and seals the fence.
+    pub seal: BoxFuture<'static, Result<(), Error>>,
+}
 
 /// Drives each conversion while this node is its driver, until the node stops.
-pub fn drive_conversions(converter: Arc<Converter>, check: SwitchCheck) -> Boxed<'static, ()> {
+pub fn drive_conversions(converter: Arc<Converter>, raise: RaiseFence) -> Boxed<'static, ()> {
     Boxed::new(async move {
         let routing = &converter.local.routing;
         let mut epochs = routing.epochs();
         loop {
             let target = routing.load().layout.conversions().running().map(|running| running.target);
             match target {
-                Some(target) if converter.drives() => Driver::new(&converter, &check, target).run().await,
+                Some(target) if converter.drives() => Driver::new(&converter, &raise, target).run().await,
                 Some(_) => sleep(REST).await,
                 None if epochs.changed().await.is_err() => return,
                 None => {}
@@ -65,7 +79,7 @@ pub fn drive_conversions(converter: Arc<Converter>, check: SwitchCheck) -> Boxed
 
 struct Driver<'c> {
     converter: &'c Converter,
-    check: &'c SwitchCheck,
+    raise: &'c RaiseFence,
     target: BucketId,
     progress: ConversionProgress,
     retries: Backoff,
@@ -73,8 +87,6 @@ struct Driver<'c> {
     next_fence_at: Instant,
     /// The time in which the proposal of this attempt has reached every member.
     layout_change: Duration,
-    /// Each attempt assumes a fast cluster until it has a reason to measure.
-    delays: Delays,
     /// The rounds in a row that were too long for a fence to follow.
     long_rounds: u32,
     /// The reason why the last switch has failed. It stays on show until another error replaces it.
@@ -82,17 +94,16 @@ struct Driver<'c> {
 }
 
 impl<'c> Driver<'c> {
-    fn new(converter: &'c Converter, check: &'c SwitchCheck, target: BucketId) -> Self {
+    fn new(converter: &'c Converter, raise: &'c RaiseFence, target: BucketId) -> Self {
         Self {
             converter,
-            check,
+            raise,
             target,
             progress: ConversionProgress::default(),
             retries: Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1),
             fences: Backoff::new(FENCE_DELAYS.0, FENCE_DELAYS.1),
             next_fence_at: Instant::now(),
             layout_change: Duration::ZERO,
-            delays: Delays::default(),
             long_rounds: 0,
             failed_switch: None,
         }
@@ -162,7 +173,6 @@ impl<'c> Driver<'c> {
         copier.collect().await?;
         self.layout_change = began.elapsed();
         self.barrier(self.target).await?;
-        self.delays = Delays::default();
         self.long_rounds = 0;
         while self.current().is_some() {
             // The proposal of a fence may take effect after its timeout.
@@ -195,7 +205,8 @@ impl<'c> Driver<'c> {
         let took = began.elapsed();
         let was_compared = copier.dirty_slots() == 0;
         copier.compare_until(Instant::now() + COMPARE_TIME.max(took / 4)).await?;
-        let is_long = took > self.delays.short_round() && backlog > FEW_RECORDS;
+        let is_long =
+            took > SHORT_ROUND.max(self.layout_change * ROUND_LAYOUT_CHANGES) && backlog > FEW_RECORDS;
         self.long_rounds = if was_compared && is_long { self.long_rounds.saturating_add(1) } else { 0 };
         let problem = if has_overflowed || self.long_rounds > LONG_ROUNDS_MAX {
             let message = "clients write faster than the conversion catches up; it ends once they slow down: pause the \
@@ -208,9 +219,6 @@ impl<'c> Driver<'c> {
         self.progress =
             ConversionProgress { percent, keys: copier.compared_keys, backlog: backlog as u64, problem };
         self.publish();
-        if self.long_rounds == LONG_ROUNDS_MAX {
-            self.measure_delays(&copier.buckets).await?;
-        }
         if !was_compared || is_long {
             return Ok(());
         }
@@ -218,83 +226,64 @@ impl<'c> Driver<'c> {
             sleep(REST).await;
             return Ok(());
         }
-        if !self.delays.are_measured && self.may_be_slow() {
-            // The changes of this time need another round before the fence.
-            return self.measure_delays(&copier.buckets).await;
-        }
         self.switch(copier).await.inspect_err(|error| self.failed_switch = Some(error.to_string()))
     }
 
-    fn may_be_slow(&self) -> bool {
-        self.layout_change > SLOW_LAYOUT_CHANGE || self.current().is_some_and(|running| running.fences > 0)
-    }
-
-    /// Also lets the members pause for as long as these delays need.
-    async fn measure_delays(&mut self, buckets: &Buckets<'_>) -> Result<(), Error> {
-        let delays = Delays::measure(buckets, self.layout_change).await?;
-        buckets.ask_all::<()>(Task::SetPause(PAUSE_MAX.max(delays.fence_steps()))).await?;
-        self.delays = delays;
-        Ok(())
+    /// The time that the steps of a fence may need, even with little to copy. The first fence assumes a fast cluster if it can.
+    fn fence_steps(&self) -> Duration {
+        let has_failed = self.failed_switch.is_some();
+        if has_failed || self.layout_change > SLOW_LAYOUT_CHANGE {
+            (self.layout_change * FENCE_LAYOUT_CHANGES).min(FENCE_TIME_MAX)
+        } else {
+            Duration::ZERO
+        }
     }
 
     async fn switch(&mut self, copier: &mut Copier<'_>) -> Result<(), Error> {
         let local = &self.converter.local;
-        let source = copier.buckets.conversion.source;
+        let Conversion { source, attempt, .. } = copier.buckets.conversion;
         self.next_fence_at = Instant::now() + FENCE_DELAYS.0;
-        (self.check)(source).await?;
         check_handed_off(local, &local.view(), source).await?;
-        let began = Instant::now();
-        self.next_fence_at = began + self.fences.next_delay() + self.delays.fence_steps();
-        let fence = self.copy_under_fence(copier).await?;
-        self.propose(ConversionChange::Switch { fence, at_ms: local.peering.time.agreed_ms() }).await?;
-        tracing::info!(
-            bucket = self.target.0,
-            pause_ms = began.elapsed().as_millis() as u64,
-            "a bucket is converted"
-        );
+        let RaisedFence { id, age, seal } = (self.raise)(source).await?;
+        let raised_at = Instant::now();
+        self.next_fence_at = raised_at + self.fences.next_delay() + self.fence_steps();
+        let deadline = raised_at + FENCE_TIME.saturating_sub(age).max(FENCE_TIME / 2).max(self.fence_steps());
+        let fences = self.current().map_or(0, |running| running.fences);
+
+        let mut last_copy = pin!(self.copy_rest(copier, seal, deadline));
+        let Ok(copied) = timeout_at(deadline, &mut last_copy).await else {
+            // The copy goes on while clients write again, so that the next fence has less to do.
+            let (lifted, _) = futures::join!(self.change_fence(FenceChange::Lift(id)), last_copy);
+            return lifted.and(Err(too_slow()));
+        };
+        if let Err(error) = copied {
+            // After a cancellation, the layout no longer tells that this fence is a conversion's.
+            drop(self.change_fence(FenceChange::Lift(id)).await);
+            return Err(error);
+        }
+        let switch = Switch::Conversion { attempt, fences };
+        self.change_fence(FenceChange::Commit { id, switch, at_ms: local.peering.time.agreed_ms() }).await?;
+        let pause_ms = (age + raised_at.elapsed()).as_millis() as u64;
+        tracing::info!(bucket = self.target.0, pause_ms, "a bucket is converted");
         Ok(())
     }
 
-    /// Raises a fence, and makes the buckets equal in time. Returns the fence.
-    async fn copy_under_fence(&self, copier: &mut Copier<'_>) -> Result<u64, Error> {
-        let attempt = copier.buckets.conversion.attempt;
-        // Planted bug: a conversion switches after a copy during which clients have still written.
-        if planted("SwitchWithoutFence") {
-            self.make_durable(copier).await?;
-            return self.propose(ConversionChange::Fence(attempt)).await;
-        }
-        let began = Instant::now();
-        let fence = self.propose(ConversionChange::Fence(attempt)).await?;
-        let deadline = Instant::now() + self.delays.last_copy(began.elapsed());
-        let mut last_copy = pin!(self.copy_rest(copier, fence, began..deadline));
-        let Ok(copied) = timeout_at(deadline, &mut last_copy).await else {
-            // The copy goes on while clients write again, so that the next fence has less to do.
-            let (lifted, copied) = futures::join!(self.propose(ConversionChange::Lift(attempt)), last_copy);
-            return copied.and(lifted).and(Err(self.too_slow()));
-        };
-        copied.map(|()| fence)
-    }
-
-    /// `time` lasts from the proposal of the fence to its deadline.
+    /// Seals the source, and makes the buckets equal.
     async fn copy_rest(
         &self,
         copier: &mut Copier<'_>,
-        fence: u64,
-        time: Range<Instant>,
+        seal: BoxFuture<'static, Result<(), Error>>,
+        deadline: Instant,
     ) -> Result<(), Error> {
         let local = &self.converter.local;
         let source = copier.buckets.conversion.source;
-        // Safety needs only the seal. These steps spare the requests in flight its rejection, and keep the sealed time short.
-        copier.buckets.ask_all::<()>(Task::Drain).await?;
-        for _ in 0..DRAIN_ROUNDS_MAX {
-            copier.collect().await?;
-            copier.copy_dirty().await?;
-            if time.start.elapsed() > self.delays.short_round() {
-                break;
-            }
+        seal.await?;
+        // Planted bug: a conversion switches after a copy during which clients have still written.
+        if planted("SwitchWithoutFence") {
+            return self.make_durable(copier).await;
         }
-        // If a member has failed instead, the next attempt names it.
-        copier.buckets.ask_all::<()>(Task::Seal(fence)).await.map_err(|_| self.too_slow())?;
+        // A fence passes over a silent member. This step needs all, and each answers only once it knows the seal.
+        copier.collect().await?;
         let view = local.view();
         check_handed_off(local, &view, source).await?;
         if self.barrier(source).await? >= view.layout.conversions().revision_floor(self.target) {
@@ -303,21 +292,12 @@ impl<'c> Driver<'c> {
         }
         copier.collect().await?;
         while copier.dirty_names() > 0 || copier.dirty_slots() > 0 {
-            if copier.dirty_slots() > 0 || Instant::now() > time.end {
-                return Err(self.too_slow());
+            if copier.dirty_slots() > 0 || Instant::now() > deadline {
+                return Err(too_slow());
             }
             copier.copy_dirty().await?;
         }
         self.make_durable(copier).await
-    }
-
-    fn too_slow(&self) -> Error {
-        Error::unavailable(if self.delays.are_measured {
-            "the last copy did not fit into the pause; it is tried again: if this lasts, pause the busiest writers, and those \
-             of the largest collections"
-        } else {
-            "the last copy did not fit into the pause; it is tried again, with more time if the disks or the network are slow"
-        })
     }
 
     /// Returns the highest revision.
@@ -339,17 +319,27 @@ impl<'c> Driver<'c> {
         Ok(())
     }
 
+    /// Lifts any fence of the conversion, also that of an earlier driver.
     async fn lift(&self) -> Result<(), Error> {
-        if let Some(running) = self.current().filter(|running| running.fence.is_some()) {
-            self.propose(ConversionChange::Lift(running.attempt)).await?;
+        let fence = self.converter.local.view().layout.conversion_fence().map(|fence| fence.id);
+        if let Some(id) = fence.filter(|_| self.current().is_some()) {
+            self.change_fence(FenceChange::Lift(id)).await?;
         }
         Ok(())
     }
 
-    /// Returns the epoch of a change, once this node uses it.
+    async fn change_fence(&self, change: FenceChange) -> Result<u64, Error> {
+        self.amend(Amendment::Fence { change, author: None }).await
+    }
+
     async fn propose(&self, change: ConversionChange) -> Result<u64, Error> {
+        self.amend(Amendment::Convert { change, author: None }).await
+    }
+
+    /// Returns the epoch of a change, once this node uses it.
+    async fn amend(&self, amendment: Amendment) -> Result<u64, Error> {
         let routing = &self.converter.local.routing;
-        let proposal = Proposal::Amendment(Amendment::Convert { change, author: None });
+        let proposal = Proposal::Amendment(amendment);
         match routing.group().submit(proposal, LAYOUT_PATIENCE).await {
             Ok(Applied::Changed { epoch }) => {
                 routing.at_least(epoch, LAYOUT_PATIENCE).await.then_some(epoch).ok_or_else(behind)
@@ -364,4 +354,11 @@ impl<'c> Driver<'c> {
     fn publish(&self) {
         *self.converter.progress.lock() = Some((self.target, self.progress.clone()));
     }
+}
+
+fn too_slow() -> Error {
+    Error::unavailable(
+        "the last copy did not fit into the pause; it is tried again: if this lasts, pause the busiest writers, and those of the \
+         largest collections",
+    )
 }

@@ -15,12 +15,12 @@ use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits,
 use slipring_raft_host::Shards;
 use slipring_replica::{BucketView, CellAddress, RecordStore, View};
 use slipring_requests::{LocalNode, Requests};
-use slipring_ring::{Conversion, NodeState};
+use slipring_ring::{CONVERSION_LEVEL, Conversion, NodeState};
 use slipring_service::keyspace::KeyCopy;
 use slipring_tasks::Boxed;
 use slipring_wire::{Ack, ToApplication};
 use tokio::task::yield_now;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::message::{
     CONVERSION_SERVICE, Changed, ConversionProgress, Question, RawPage, Read, Selector, Task, decode, encode,
@@ -36,9 +36,6 @@ const TASK_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A conversion fails while this much room is left, so that it takes none from clients.
 const HEADROOM_BYTES: u64 = 4 * 1024 * 1024;
-/// A request is in no table between two of its steps, so a member must be idle at several checks in a row.
-const IDLE_CHECKS: u32 = 3;
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Conversions on one node.
 pub struct Converter {
@@ -73,6 +70,12 @@ impl Converter {
                     }
                     self.local.peering.check_may_serve()?;
                     let view = self.local.view();
+                    if !view.layout.has_used(CONVERSION_LEVEL) {
+                        return Err(Error::unavailable(
+                            "the cluster has not finished its upgrade; the conversion goes on afterwards: see `slipring upgrade \
+                             status`",
+                        ));
+                    }
                     let running = view.layout.conversions().running();
                     let is_current = |running: &&Conversion| {
                         running.attempt == attempt && view.layout.is_valid_run(running.run)
@@ -164,6 +167,10 @@ impl Converter {
         match task {
             Task::Collect(number) => {
                 self.check_room(target)?;
+                if source.capture.check_unsealed().is_err() {
+                    // After a split, writes hold the locks of a later view.
+                    self.local.view().bucket(source.id).ok_or_else(outdated)?.bucket.wait_for_writes();
+                }
                 let mut dirty = source.capture.batch(conversion.run, number).ok_or_else(outdated)?;
                 return Ok(encode(&Changed {
                     names: dirty.take_names(),
@@ -172,21 +179,7 @@ impl Converter {
             }
             Task::Read(read) => return Ok(encode(&self.read(view, read).await?)),
             Task::Write(keys) => return Ok(encode(&self.write(view, target, &keys).await?)),
-            Task::Drain => {
-                let patience = source.capture.pause().min(self.task_timeout() / 2);
-                let message = "its requests on the bucket did not end within the pause; it is tried again: if this lasts, \
-                               stop long scripts and large pipelines";
-                timeout(patience, self.drain(source.id)).await.map_err(|_| Error::unavailable(message))?;
-            }
-            Task::Seal(fence) => {
-                if !source.capture.seal(fence) {
-                    return Err(Error::unavailable("its pause has ended before the seal"));
-                }
-                // After a split, writes hold the locks of a later view.
-                self.local.view().bucket(source.id).ok_or_else(outdated)?.bucket.wait_for_writes();
-            }
             Task::Sync => self.local.stores.sync_now().await?,
-            Task::SetPause(pause) => source.capture.set_pause(pause),
         }
         Ok(Bytes::new())
     }
@@ -204,15 +197,6 @@ impl Converter {
             "it has no room for a second copy of the bucket; {remedy} or delete data, and convert again"
         );
         Err(Error::new(ErrorKind::Invalid, message))
-    }
-
-    async fn drain(&self, bucket: BucketId) {
-        let mut idle_checks = 0;
-        while idle_checks < IDLE_CHECKS {
-            sleep(IDLE_CHECK_INTERVAL).await;
-            let is_busy = self.requests.has_in_flight(bucket) || self.shards.has_in_flight(bucket);
-            idle_checks = if is_busy { 0 } else { idle_checks + 1 };
-        }
     }
 
     async fn read(&self, view: &View, Read { bucket, selectors }: Read) -> Result<RawPage, Error> {

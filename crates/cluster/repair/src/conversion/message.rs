@@ -1,7 +1,5 @@
 //! The questions of a conversion's driver, and their answers. They are in postcard, so new kinds must come at the end.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -29,14 +27,8 @@ pub(super) enum Task {
     Read(Read),
     /// Writes keys to all replicas in a quorum bucket. Answered by the number of parts whose key was gone.
     Write(Vec<KeyCopy>),
-    /// Waits until the member has no request on the source in flight.
-    Drain,
-    /// Seals this fence.
-    Seal(u64),
     /// Forces all writes to disk.
     Sync,
-    /// Lets the later fences of this run pause clients for so long before their seal.
-    SetPause(Duration),
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -262,8 +262,8 @@ impl Session {
                     == Some(entry.name.to_string().as_str())
             })
         };
-        let relabeled = layout.label_fences().running().into_iter().flat_map(|fence| &fence.buckets);
-        let mut fenced = relabeled.copied().chain(layout.conversions().fenced());
+        let mut fenced =
+            layout.label_fences().running().into_iter().flat_map(|fence| &fence.buckets).copied();
         self.database.fenced = fenced.find(|bucket| Some(*bucket) == found || is_of_service(bucket));
         if !self.database.is_unopened && self.database.fenced.is_none() {
             self.database.failure = None;

@@ -1,19 +1,21 @@
 //! The conversion of a bucket: a hidden target gets a copy of the source, and then takes its name and number.
 //!
 //! A *run* is one driver's copy, and lasts until a member restarts or a partition moves. An *attempt* ends at any failure, so that a late
-//! write cannot replace a newer one. A *fence* pauses the clients. Each of the three is named by the epoch at which it began.
+//! write cannot replace a newer one. Both are named by the epoch at which they began. The switch commits under a [fence](super::fences).
 //!
-//! Invariant: the switch needs the current fence of a valid run. So no replica has reopened the source, or forgotten a change of it.
+//! Invariant: the switch needs the latest fence of a valid run. So no replica has reopened the source, or forgotten a change of it.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, BucketPolicy};
 
-use super::{Applied, Layout, Refused};
+use super::{Applied, LabelFence, Layout, Refused};
 
 /// The revisions of a target begin so far above those of its source. A million writes a second take three days to close the gap.
 pub(super) const REVISION_GAP: u64 = 1 << 38;
+/// The first protocol version whose conversions switch under the fence of labels.
+pub const CONVERSION_LEVEL: u8 = 15;
 /// The most characters of the reason for a failure.
 pub(super) const REASON_CHARS_MAX: usize = 1024;
 
@@ -44,8 +46,8 @@ pub struct Conversion {
     pub run: u64,
     /// The current attempt.
     pub attempt: u64,
-    /// The fence, while there is one.
-    pub fence: Option<u64>,
+    /// The epoch of a [`ConversionChange::Fence`].
+    fence: Option<u64>,
     /// The number of fences so far.
     pub fences: u32,
     /// [`Layout::starts`] at the beginning of the run.
@@ -79,7 +81,7 @@ pub enum ConversionChange {
     Run(BucketId),
     /// Begins another attempt of this run, and lifts any fence.
     Retry(u64),
-    /// Raises a fence in this attempt.
+    /// Raises a fence in this attempt. This change and the next two occur only in logs from before [`CONVERSION_LEVEL`].
     Fence(u64),
     /// Lifts any fence of this attempt.
     Lift(u64),
@@ -125,13 +127,6 @@ impl Conversions {
     #[must_use]
     pub fn of_target(&self, bucket: BucketId) -> Option<&Conversion> {
         self.running().filter(|running| running.target == bucket)
-    }
-
-    /// The source, while it has a fence.
-    #[must_use]
-    #[inline]
-    pub fn fenced(&self) -> Option<BucketId> {
-        self.running().filter(|running| running.fence.is_some()).map(|running| running.source)
     }
 
     /// The id that a bucket has after all its conversions and rewinds.
@@ -183,6 +178,13 @@ impl Layout {
         &self.conversions
     }
 
+    /// The fence that pauses the source of the running conversion.
+    #[must_use]
+    pub fn conversion_fence(&self) -> Option<&LabelFence> {
+        let source = self.conversions.running().filter(|_| self.has_used(CONVERSION_LEVEL))?.source;
+        self.label_fences.running().filter(|fence| fence.buckets.iter().eq([&source]))
+    }
+
     /// Whether this is the current run, and both its buckets are still on the same processes.
     #[must_use]
     pub fn is_valid_run(&self, run: u64) -> bool {
@@ -212,8 +214,8 @@ impl Layout {
         if let ConversionChange::Begin { source, policy, revision } = change {
             return self.begin_conversion(index, *source, policy, *revision);
         }
-        let outdated = || Refused::Impossible("the conversion has ended, or has begun again".to_owned());
         let running = self.conversions.running.ok_or_else(outdated)?;
+        let is_fenced = self.conversion_fence().is_some();
         let epoch = self.epoch + 1;
         let lifted = Conversion { fence: None, ..running };
         self.conversions.running = match change {
@@ -230,8 +232,7 @@ impl Layout {
             ConversionChange::Switch { fence, at_ms }
                 if Some(*fence) == running.fence && self.is_valid_run(running.run) =>
             {
-                self.switch(index, running)?;
-                self.conversions.switched_ms = Some(*at_ms);
+                self.switch(index, running, *at_ms)?;
                 None
             }
             ConversionChange::Cancel(target) if *target == running.target => {
@@ -247,8 +248,38 @@ impl Layout {
             }
             _ => return Err(outdated()),
         };
+        if is_fenced {
+            self.label_fences.lift();
+        }
         self.epoch = epoch;
         Ok(Applied::Changed { epoch })
+    }
+
+    /// Counts the fence that has just been raised, if it is that of the conversion.
+    pub(super) fn count_conversion_fence(&mut self) {
+        if self.conversion_fence().is_some()
+            && let Some(running) = &mut self.conversions.running
+        {
+            running.fences = running.fences.saturating_add(1);
+        }
+    }
+
+    /// Replaces the source by the target. See [`Switch::Conversion`](super::Switch::Conversion).
+    pub(super) fn end_conversion(
+        &mut self,
+        index: u64,
+        attempt: u64,
+        fences: u32,
+        at_ms: u64,
+    ) -> Result<(), Refused> {
+        let running = self.conversions.running.ok_or_else(outdated)?;
+        let is_latest = running.attempt == attempt && running.fences == fences;
+        if !is_latest || self.conversion_fence().is_none() || !self.is_valid_run(running.run) {
+            return Err(outdated());
+        }
+        self.switch(index, running, at_ms)?;
+        self.conversions.running = None;
+        Ok(())
     }
 
     fn begin_conversion(
@@ -299,7 +330,9 @@ impl Layout {
         Ok(Applied::Changed { epoch: self.epoch })
     }
 
-    fn switch(&mut self, index: u64, Conversion { source, target, .. }: Conversion) -> Result<(), Refused> {
+    fn switch(&mut self, index: u64, conversion: Conversion, at_ms: u64) -> Result<(), Refused> {
+        let Conversion { source, target, .. } = conversion;
+        self.conversions.switched_ms = Some(at_ms);
         let name = self.buckets.get(&source).expect("a source cannot be deleted").name.clone();
         self.buckets.get_mut(&target).expect("a target cannot be deleted").name = name;
         self.databases.assign(target, self.databases.number_of(source));
@@ -322,6 +355,10 @@ impl Layout {
              the same with --cancel"
         ))
     }
+}
+
+fn outdated() -> Refused {
+    Refused::Impossible("the conversion has ended, or has begun again".to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The fence around a change of names or numbers.
+//! The fence around a change of names or numbers: a renaming, a swap, a rewind, or the switch of a conversion.
 //!
 //! Each node resolves names and numbers with its own layout, which may be old. So a change takes three steps. A *raised* fence
 //! pauses new requests on its buckets. A *sealed* one also makes their replicas reject every request that was resolved before. Once
@@ -71,6 +71,13 @@ pub enum Switch {
         /// The shards that appear have at least this revision, and those that vanish a lower one.
         revision: u64,
     },
+    /// Replaces the source of the running conversion by its target.
+    Conversion {
+        /// The attempt that has copied the last changes.
+        attempt: u64,
+        /// The number of the conversion's fences when that copy began. A fence that was lifted and raised again has a higher one.
+        fences: u32,
+    },
 }
 
 impl LabelFences {
@@ -103,6 +110,10 @@ impl LabelFences {
     #[inline]
     pub fn since(&self, bucket: BucketId) -> u64 {
         self.since.get(&bucket).copied().unwrap_or(0)
+    }
+
+    pub(super) fn lift(&mut self) {
+        self.running = None;
     }
 
     pub(super) fn forget(&mut self, bucket: BucketId) {
@@ -147,16 +158,22 @@ impl Layout {
             (FenceChange::Raise(_, buckets), None) if self.label_fences.running.is_none() => {
                 let fence = LabelFence { id: *id, buckets: buckets.clone(), is_sealed: false };
                 self.label_fences.running = Some(fence);
+                self.count_conversion_fence();
             }
             (FenceChange::Seal(_), Some(fence)) => {
-                self.reject_earlier(&fence, epoch);
+                // A conversion keeps the meaning of each name, so earlier requests stay valid. The seal stops their writes.
+                if self.conversion_fence().is_none() {
+                    self.reject_earlier(&fence, epoch);
+                }
                 self.label_fences.running = Some(LabelFence { is_sealed: true, ..fence });
             }
-            (FenceChange::Lift(_), Some(_)) => self.label_fences.running = None,
+            (FenceChange::Lift(_), Some(_)) => self.label_fences.lift(),
             (FenceChange::Commit { switch, at_ms, .. }, Some(fence)) if fence.is_sealed => {
                 let before = self.labels();
                 self.apply_switch(index, switch, *at_ms)?;
-                if !self.relabeled_since(&before).is_subset(&fence.buckets) {
+                // No client has known the target of a conversion, so that bucket needs no fence.
+                let is_conversion = matches!(switch, Switch::Conversion { .. });
+                if !is_conversion && !self.relabeled_since(&before).is_subset(&fence.buckets) {
                     return Err(moved);
                 }
                 // A connection may have resolved its number during the seal.
@@ -176,6 +193,7 @@ impl Layout {
         match switch {
             Switch::Labels(change) => self.change_labels(index, change).map(drop),
             Switch::Rewind { id, stage, revision } => self.exchange(*id, *stage, *revision, at_ms),
+            Switch::Conversion { attempt, fences } => self.end_conversion(index, *attempt, *fences, at_ms),
         }
     }
 

@@ -13,8 +13,9 @@ use slipring_model::bucket::{ReadMode, SizeLimit};
 use slipring_model::{BucketId, ClusterId, NodeId};
 
 use super::{
-    Applied, Author, Command, ConversionChange, FenceChange, GiveUp, LabelChange, Layout, Refused,
-    RewindChange, SETTINGS_LEVEL, ServiceList, SettingValues, ShardChange, StopChange, UpgradeEnd, history,
+    Applied, Author, CONVERSION_LEVEL, Command, ConversionChange, FenceChange, GiveUp, LabelChange, Layout,
+    Refused, RewindChange, SETTINGS_LEVEL, ServiceList, SettingValues, ShardChange, StopChange, Switch,
+    UpgradeEnd, history,
 };
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
@@ -234,6 +235,10 @@ impl Proposal {
                 | Amendment::DeferMoves(_)
                 | Amendment::NoteFlush(_),
             ) => SETTINGS_LEVEL,
+            Self::Amendment(Amendment::Fence {
+                change: FenceChange::Commit { switch: Switch::Conversion { .. }, .. },
+                ..
+            }) => CONVERSION_LEVEL,
             Self::Amendment(Amendment::Timed { proposal, .. }) => proposal.level().max(LEVEL_14),
             Self::Amendment(
                 Amendment::Schedule { .. }

@@ -1,24 +1,16 @@
-//! A replica of a bucket that is being converted: the names of its changed records, and its fence.
-//!
-//! A fence first pauses the clients of this node, and ends by itself. Once *sealed*, it also rejects writes, and only a layout lifts it.
+//! A replica of a bucket that is being converted: the names of its changed records, and whether it is sealed.
 //!
 //! Invariant: each record that is stored during a run is in one numbered batch, by its name or by its slot.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::{Error, Position};
-use slipring_ring::Conversion;
+use slipring_model::{BucketId, Error, Position};
+use slipring_ring::Layout;
 use slipring_storage::Write;
-use tokio::time::Instant;
 
-/// A fence without a seal pauses clients for at most so long, unless its driver has found the cluster too slow for that.
-pub const PAUSE_MAX: Duration = Duration::from_millis(900);
-/// No driver can ask for a longer pause.
-const SLOW_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The memory for the names in one set.
 const NAMES_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The memory of a name besides its bytes.
@@ -77,25 +69,17 @@ struct State {
     /// The last batch stays until the driver asks for the next one, because an answer may be lost.
     batch: DirtySet,
     batch_number: u64,
-    fence: Option<u64>,
-    paused_until: Option<Instant>,
-    /// Replaces [`PAUSE_MAX`] in this run.
-    pause: Option<Duration>,
 }
 
 impl Capture {
     /// Follows a layout, before requests use it.
-    pub fn follow(&self, conversion: Option<&Conversion>) {
+    pub fn follow(&self, layout: &Layout, bucket: BucketId) {
+        let run = layout.conversions().of_source(bucket).map(|conversion| conversion.run);
+        let is_sealed = run.is_some() && layout.conversion_fence().is_some_and(|fence| fence.is_sealed);
+        self.is_sealed.store(is_sealed, Ordering::SeqCst);
         let state = &mut *self.state.lock();
-        let run = conversion.map(|conversion| conversion.run);
-        let fence = conversion.and_then(|conversion| conversion.fence);
-        if state.fence != fence {
-            self.is_sealed.store(false, Ordering::SeqCst);
-            state.fence = fence;
-            state.paused_until = fence.map(|_| Instant::now() + state.pause.unwrap_or(PAUSE_MAX));
-        }
         if state.run != run {
-            *state = State { run, fence, paused_until: state.paused_until, ..State::default() };
+            *state = State { run, ..State::default() };
             self.is_active.store(run.is_some(), Ordering::SeqCst);
         }
     }
@@ -111,30 +95,6 @@ impl Capture {
             state.batch_number = number;
         }
         (number == state.batch_number).then(|| state.batch.clone())
-    }
-
-    /// The longest time for which a fence without a seal pauses clients.
-    pub fn pause(&self) -> Duration {
-        self.state.lock().pause.unwrap_or(PAUSE_MAX)
-    }
-
-    /// Sets that time for the later fences of this run.
-    pub fn set_pause(&self, pause: Duration) {
-        self.state.lock().pause = Some(pause.min(SLOW_PAUSE_MAX));
-    }
-
-    /// Seals a fence. Returns `false` if the clients of this node have gone on already.
-    pub fn seal(&self, fence: u64) -> bool {
-        let state = self.state.lock();
-        let holds = state.fence == Some(fence) && state.paused_until > Some(Instant::now());
-        self.is_sealed.fetch_or(holds, Ordering::SeqCst);
-        holds
-    }
-
-    /// Whether new requests must wait.
-    pub fn is_paused(&self) -> bool {
-        let state = self.state.lock();
-        self.is_sealed.load(Ordering::SeqCst) || state.paused_until > Some(Instant::now())
     }
 
     /// Checks that a request may still run.
@@ -163,11 +123,13 @@ impl Capture {
     }
 }
 
-/// The error for a request that meets the switch of a conversion.
+/// The error for a request that meets a fence.
 #[cold]
 #[must_use]
 pub fn switching() -> Error {
-    Error::unavailable("a conversion is switching the bucket; nothing was done: try again")
+    Error::unavailable(
+        "the bucket is being converted, swapped, renamed or rewound; nothing was done: try again",
+    )
 }
 
 #[cfg(test)]

@@ -481,6 +481,18 @@ def test_script_finds_many_undeclared_keys_in_few_rounds(cluster, connect, read)
     assert sums == [b"%d" % value for value in itertools.accumulate(range(1000))]
 
 
+@pytest.mark.parametrize(("write", "read"), [(["SET"], "'GET', key"), (["HSET", "next"], "'HGET', key, 'next'")])
+def test_script_follows_a_long_chain_of_keys_in_few_runs(cluster, connect, write, read):
+    wire = connect()
+    command, *field = write
+    pipelined(wire, *([command, f"link:{at}", *field, f"link:{at + 1}"] for at in range(1000)))
+    script = f"""local key = 'link:0'
+        while key do redis.call('INCR', KEYS[1]) key = redis.call({read}) end return redis.call('GET', KEYS[1])"""
+    before = total(cluster, "shard_transaction_rounds_total")
+    assert wire.ask("EVAL", script, 1, A) == b"1001"
+    assert total(cluster, "shard_transaction_rounds_total") - before < 100
+
+
 def test_pipeline_shares_transactions_in_its_order(cluster, connect):
     wire, before = connect(), total(cluster, "shard_transactions_total")
     commands = [words for number in range(50) for words in (["MSET", A, number, B, number], ["DEL", A, B])]
@@ -732,7 +744,7 @@ def test_script_across_shards_can_be_killed(connect):
 
 def test_script_with_many_short_rounds_can_be_killed(connect):
     wire, killer = connect(0), connect(1)
-    # Each key is known only from the one before, so each costs a round.
+    # Each key is known only from the one before, so each costs a round trip.
     assert wire.ask("MSET", *(word for at in range(10_000) for word in (f"link:{at}", f"link:{at + 1}"))) == OK
     walk = "redis.call('SET', KEYS[1], 1) local key = 'link:0' while key do key = redis.call('GET', key) end"
     wire.send("EVAL", walk, 1, A)

@@ -18,6 +18,7 @@
 //! Source: Corbett et al., "Spanner" (2012), 4.2.1, with presumed abort and read-only votes (Mohan, Lindsay and Obermarck, 1986).
 
 mod attempt;
+mod chase;
 mod moves;
 mod run;
 mod settle;

@@ -2,7 +2,10 @@
 
 use std::cell::Cell;
 use std::marker::PhantomData;
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -89,6 +92,34 @@ impl Drop for Apart {
 /// In a runtime with one thread, as in simulations, the work runs directly.
 pub fn block_in_place<R>(work: impl FnOnce() -> R) -> R {
     run_erased(work, hand_off_tasks)
+}
+
+/// Whether work in [`block_in_place`] may wait for other tasks of this thread's runtime.
+#[must_use]
+pub fn may_wait_in_place() -> bool {
+    is_one_of_many_workers() && !is_crowded()
+}
+
+/// Waits for a future within [`block_in_place`]. It uses no timer of the runtime, so it also ends while that shuts down.
+pub fn wait_in_place<F: Future>(future: F, patience: Duration) -> Option<F::Output> {
+    let deadline = Instant::now() + patience;
+    let thread = std::thread::current();
+    let waker = Waker::from(Arc::new(Unpark(thread)));
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(output);
+        }
+        std::thread::park_timeout(deadline.checked_duration_since(Instant::now())?);
+    }
+}
+
+struct Unpark(std::thread::Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
 }
 
 fn hand_off_tasks(work: &mut dyn FnMut()) {

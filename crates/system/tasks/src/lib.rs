@@ -13,7 +13,8 @@ mod opaque;
 mod tasks;
 
 pub use block_in_place::{
-    BLOCKED_MAX, DiskSeries, LARGE_BYTES, access_disk, block_in_place, is_crowded, limit_blocked, run_for,
+    BLOCKED_MAX, DiskSeries, LARGE_BYTES, access_disk, block_in_place, is_crowded, limit_blocked,
+    may_wait_in_place, run_for, wait_in_place,
 };
 pub use boxed::Boxed;
 pub use brief_wait::{WaitTimes, note_spare_worker};

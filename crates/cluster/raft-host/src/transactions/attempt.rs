@@ -14,7 +14,7 @@ use slipring_model::{Error, ErrorKind, Moment, Position, planted};
 use slipring_replica::Divided;
 use slipring_replica::fetched::{Found, SPARING_LEVEL, Wanted};
 use slipring_replica::locks::{Age, Mode};
-use slipring_requests::Held;
+use slipring_requests::{Held, LocalNode};
 use slipring_service::ledger::{ShardWrites, TransactionId};
 
 use super::settle::finish;
@@ -62,6 +62,24 @@ pub(super) struct Attempt {
     memory: Held,
     /// The part of that for the records of earlier rounds.
     kept_bytes: usize,
+}
+
+/// Decides whether a transaction that makes progress gets a new request timeout.
+#[derive(Clone, Copy)]
+pub(super) struct Renewal {
+    /// Whether its client has asked for a short timeout, which must not be extended.
+    pub(super) is_hurried: bool,
+    /// The number of the node's stalls at its start.
+    pub(super) stalls: u64,
+}
+
+impl Renewal {
+    pub(super) fn deadline(self, local: &LocalNode) -> Option<Moment> {
+        let stalls = &local.peering.stalls;
+        // During a stall, the client may have given up and written newer values.
+        let may_renew = !self.is_hurried && !stalls.is_waking(local.now()) && stalls.count() == self.stalls;
+        may_renew.then(|| local.now().after(local.timeouts.request))
+    }
 }
 
 /// What one round asks of a shard.
@@ -121,6 +139,10 @@ impl Attempt {
             memory: host.requests().clients.budget.execution().held(),
             kept_bytes: 0,
         }
+    }
+
+    pub(super) fn local(&self) -> &LocalNode {
+        &host_of(&self.shards).local
     }
 
     pub(super) fn age(&self) -> Age {

@@ -16,10 +16,11 @@ use slipring_requests::{Progress, Site, TransactionItem, check_resolved};
 use slipring_ring::SplitStage;
 use slipring_service::Context;
 use slipring_service::ledger::ShardWrites;
-use slipring_tasks::{block_in_place, is_crowded};
+use slipring_tasks::{block_in_place, is_crowded, may_wait_in_place};
 use tokio::sync::oneshot;
 
-use super::attempt::{Attempt, Committed, Failure, host_of};
+use super::attempt::{Attempt, Committed, Failure, Renewal, host_of};
+use super::chase::{LINK_RECORDS_MAX, SHORT_ROUNDS_MIN, chase};
 use super::moves;
 use crate::group::Group;
 use crate::host::ShardHost;
@@ -51,11 +52,8 @@ pub(super) struct Transaction<'t> {
     age: Option<Age>,
     began: Moment,
     pub(super) deadline: Moment,
-    /// Whether its client has asked for a short timeout, which must not be extended.
-    pub(super) is_hurried: bool,
+    pub(super) renewal: Renewal,
     epoch: u64,
-    /// The number of the node's stalls at its start.
-    stalls: u64,
     attempts: u32,
     /// Whether a run has needed more than a moment.
     is_long: bool,
@@ -118,9 +116,8 @@ impl<'t> Transaction<'t> {
             age: None,
             began,
             deadline,
-            is_hurried: false,
+            renewal: Renewal { is_hurried: false, stalls: host.local.peering.stalls.count() },
             epoch,
-            stalls: host.local.peering.stalls.count(),
             attempts: 0,
             is_long: false,
             before_votes: None,
@@ -194,16 +191,28 @@ impl<'t> Transaction<'t> {
             return Err(Failure::Aborted);
         }
         let mut rounds = 0;
+        let mut short_rounds = 0;
         let result = loop {
             self.host.metrics.transaction_rounds.inc();
             rounds += 1;
             attempt.keep(fetched.bytes())?;
             let is_in_time = local.now() < self.deadline;
-            let result = self.run_in_time(group, &fetched, attempt.now_ms(), random);
+            let now_ms = attempt.now_ms();
+            let result = if short_rounds >= SHORT_ROUNDS_MIN && group.has_one_client() && may_wait_in_place()
+            {
+                let run = |fetched: &Fetched| drop(self.run_apart(group, fetched, now_ms, random));
+                let chased = chase(attempt, self.renewal, &mut fetched, run);
+                group.set_between_runs(true);
+                short_rounds = 0;
+                attempt = chased.inspect_err(|_| _ = self.renew_deadline())?;
+                None
+            } else {
+                Some(self.run_in_time(group, &fetched, now_ms, random))
+            };
             if (self.is_long || rounds > USUAL_ROUNDS) && is_in_time {
                 attempt.deadline = self.renew_deadline();
             }
-            if !fetched.has_missed() {
+            if let Some(result) = result.filter(|_| !fetched.has_missed()) {
                 break result;
             }
             if local.now().since(self.began) > local.timeouts.script.max(local.timeouts.request) {
@@ -216,7 +225,8 @@ impl<'t> Transaction<'t> {
             }
             group.set_between_runs(true);
             let narrow = |wanted| if let Wanted::Record(name) = wanted { question(name) } else { wanted };
-            let wanted = fetched.take_missing().into_iter().map(narrow).collect();
+            let wanted: Vec<Wanted> = fetched.take_missing().into_iter().map(narrow).collect();
+            short_rounds = if wanted.len() <= LINK_RECORDS_MAX { short_rounds + 1 } else { 0 };
             attempt.lock(wanted, &[], |shard, revision, found| fetched.add(shard, revision, found)).await?;
         };
         match result {
@@ -297,12 +307,7 @@ impl<'t> Transaction<'t> {
 
     /// Gives a transaction that makes progress a new request timeout.
     fn renew_deadline(&mut self) -> Moment {
-        let local = &self.host.local;
-        let stalls = &local.peering.stalls;
-        // During a stall, the client may have given up and written newer values.
-        if !self.is_hurried && !stalls.is_waking(local.now()) && stalls.count() == self.stalls {
-            self.deadline = local.now().after(local.timeouts.request);
-        }
+        self.deadline = self.renewal.deadline(&self.host.local).unwrap_or(self.deadline);
         self.deadline
     }
 
@@ -330,6 +335,17 @@ impl<'t> Transaction<'t> {
             }
             self.is_long = true;
         }
+        self.run_apart(group, fetched, now_ms, random)
+    }
+
+    fn run_apart(
+        &self,
+        group: &mut Group,
+        fetched: &Fetched,
+        now_ms: u64,
+        random: u64,
+    ) -> Result<Divided, Error> {
+        let local = &self.host.local;
         let began = local.now();
         let limit = if is_crowded() { local.timeouts.script_within_request() } else { local.timeouts.script };
         let check_time = || match local.now().since(began) {
@@ -388,6 +404,6 @@ impl<'t> Transaction<'t> {
             request.set_outcome(outcome);
             Ok(local.now().since(began) < GROUP_TIME && proposal.sizes().0 < GROUP_BYTES)
         })?;
-        if fetched.has_missed() { Ok(Divided::default()) } else { proposal.divide() }
+        if fetched.has_missed() || fetched.is_chasing() { Ok(Divided::default()) } else { proposal.divide() }
     }
 }

@@ -91,7 +91,7 @@ async fn run(
     let mut transaction =
         Transaction::new(shards, deadline, group.pipelines().map(Pipeline::epoch).min().unwrap_or(0));
     transaction.before_votes = before_votes;
-    transaction.is_hurried =
+    transaction.renewal.is_hurried =
         group.pipelines().any(|pipeline| pipeline.timeout() < host.local.timeouts.request);
     let result = transaction.run(&mut group).await;
     group.set_between_runs(false);

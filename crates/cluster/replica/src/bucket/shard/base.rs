@@ -91,7 +91,7 @@ impl<'b> Base<'b> {
                 is_seen.set(true);
                 Some(result)
             }
-            Overlay::Fetched(fetched) => Some(with(fetched.record(name).map(|record| &record[..]))),
+            Overlay::Fetched(fetched) => Some(with(fetched.record(name).as_deref())),
         }
     }
 

@@ -1,13 +1,13 @@
 //! The records that a transaction across shards has locked and fetched. Its request runs on them alone.
 //!
 //! Services cannot wait for a record. So one that is missing reads as absent or as a guess, and is noted. The coordinator drops such a run,
-//! fetches all that it has missed, and runs the request again.
+//! fetches all that it has missed, and runs the request again. If each key names the next one, a run may instead wait for its records.
 //!
 //! Invariant: a run without a miss has seen only what the leaders have sent under the locks of the transaction.
 
 mod guesses;
 
-use std::cell::RefCell;
+use std::cell::{self, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
@@ -101,7 +101,7 @@ pub enum Found {
 pub struct Fetched {
     /// The latest known revision of each shard.
     revisions: Vec<u64>,
-    records: HashMap<Bytes, Option<Bytes>, RandomState>,
+    records: RefCell<HashMap<Bytes, Option<Bytes>, RandomState>>,
     cells: BTreeMap<Bytes, CellListing>,
     /// The names of the keys in some ranges, by their starts. Each has its end.
     keys: BTreeMap<Position, (Position, Vec<Bytes>)>,
@@ -109,8 +109,18 @@ pub struct Fetched {
     bytes: usize,
     missing: RefCell<BTreeSet<Wanted>>,
     guesses: Option<Guesses>,
+    chase: Option<Chase>,
     /// The keys that the latest run has used. They count only if its result does.
     uses: RefCell<Vec<Position>>,
+}
+
+/// Locks and fetches one record while a run waits. `None` if the run must go on without it.
+pub type FetchNow = Box<dyn Fn(&[u8]) -> Option<Vec<Found>> + Send>;
+
+struct Chase {
+    fetch: FetchNow,
+    /// The pages that it has fetched since the last key. Listings serve a walk through a collection better.
+    pages: cell::Cell<usize>,
 }
 
 struct CellListing {
@@ -160,13 +170,14 @@ impl Fetched {
     pub fn new(shards: u8) -> Self {
         Self {
             revisions: vec![0; shards.into()],
-            records: HashMap::default(),
+            records: RefCell::default(),
             cells: BTreeMap::new(),
             keys: BTreeMap::new(),
             counts: BTreeMap::new(),
             bytes: 0,
             missing: RefCell::default(),
             guesses: None,
+            chase: None,
             uses: RefCell::default(),
         }
     }
@@ -175,6 +186,24 @@ impl Fetched {
     /// because a script could tell by its duration what it has read.
     pub fn allow_guesses(&mut self) {
         self.guesses = Some(Guesses::new());
+    }
+
+    /// Lets a run fetch its records at once, until it first misses one. Its result means nothing, because the revisions and the time
+    /// of its proposal are older than those records. Afterwards, pass all answers to [`Fetched::add`].
+    pub fn set_chase(&mut self, fetch: Option<FetchNow>) {
+        self.chase = fetch.map(|fetch| Chase { fetch, pages: cell::Cell::new(0) });
+    }
+
+    /// Whether the current run may fetch records.
+    #[must_use]
+    pub fn is_chasing(&self) -> bool {
+        self.chase.is_some()
+    }
+
+    /// The number of records.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.records.borrow().len()
     }
 
     /// Its memory, about.
@@ -209,13 +238,15 @@ impl Fetched {
                     {
                         guesses.learn(&name, record);
                     }
-                    self.records.insert(name, record);
+                    self.records.get_mut().insert(name, record);
                 }
                 Found::Cells { owner, records, next } => {
                     let listing = self.cells.entry(owner).or_insert_with_key(|owner| CellListing::of(owner));
                     listing.next = next;
                     listing.names.extend(records.iter().map(|(name, _)| name.clone()));
-                    self.records.extend(records.into_iter().map(|(name, record)| (name, Some(record))));
+                    self.records
+                        .get_mut()
+                        .extend(records.into_iter().map(|(name, record)| (name, Some(record))));
                 }
                 Found::Keys(range, names) => _ = self.keys.insert(*range.start(), (*range.end(), names)),
                 Found::Count(start, count) => _ = self.counts.insert(start, count),
@@ -227,11 +258,9 @@ impl Fetched {
     /// Whether a fetched value expires at one of these Unix milliseconds.
     #[must_use]
     pub fn has_deadline_in(&self, times: &RangeInclusive<u64>) -> bool {
-        let mut deadlines = self
-            .records
-            .values()
-            .flatten()
-            .filter_map(|record| Cell::decode(record).ok()?.value(0)?.expires_at);
+        let records = self.records.borrow();
+        let mut deadlines =
+            records.values().flatten().filter_map(|record| Cell::decode(record).ok()?.value(0)?.expires_at);
         deadlines.any(|at| times.contains(&at))
     }
 
@@ -289,22 +318,42 @@ impl Fetched {
         &self.revisions
     }
 
-    pub(super) fn record(&self, name: &[u8]) -> Option<&Bytes> {
-        if let Some(record) = self.records.get(name) {
+    pub(super) fn record(&self, name: &[u8]) -> Option<Bytes> {
+        if let Some(record) = self.records.borrow().get(name) {
             if let Some(guesses) = self.guesses.as_ref().filter(|_| !self.has_missed()) {
                 guesses.count_read();
             }
-            return record.as_ref();
+            return record.clone();
         }
         let (owner, subkey) = record_name::split(name);
         // An anchor comes with the header that refers to it. So the request has created this object.
-        if record_name::is_of_object(name) && !self.records.contains_key(owner) {
+        if record_name::is_of_object(name) && !self.records.borrow().contains_key(owner) {
             return None;
         }
         if subkey.is_none() || self.cells.get(owner).is_none_or(|listing| listing.next.is_some()) {
+            if let Some(record) = self.fetch_now(name) {
+                return record;
+            }
             self.miss(Wanted::Record(Bytes::copy_from_slice(name)));
         }
-        self.guesses.as_ref().filter(|_| record_name::is_key(name))?.guess(name)
+        self.guesses.as_ref().filter(|_| record_name::is_key(name))?.guess(name).cloned()
+    }
+
+    /// The outer `None` means that the record is still unknown.
+    fn fetch_now(&self, name: &[u8]) -> Option<Option<Bytes>> {
+        let Chase { fetch, pages } = self.chase.as_ref().filter(|_| !self.has_missed())?;
+        pages.update(|pages| if record_name::is_key(name) { 0 } else { pages + 1 });
+        if pages.get() > ROUNDS_BEFORE_PREFETCH {
+            return None;
+        }
+        let answers = fetch(name)?;
+        let mut records = self.records.borrow_mut();
+        for found in answers {
+            if let Found::Record(name, record) = found {
+                records.insert(name, record);
+            }
+        }
+        records.get(name).cloned()
     }
 
     /// The names of all cells of a key. Some may be dead.

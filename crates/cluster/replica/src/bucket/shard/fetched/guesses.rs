@@ -116,7 +116,7 @@ mod tests {
                 all_reads += 1;
                 reads_after_miss += usize::from(fetched.has_missed());
                 let record = fetched.record(key.as_bytes()).filter(|_| reads_after_miss < READS_MAX)?;
-                Some(String::from_utf8(ShardRecord::decode(record)?.value.to_vec()).unwrap())
+                Some(String::from_utf8(ShardRecord::decode(&record)?.value.to_vec()).unwrap())
             });
             if !fetched.has_missed() {
                 return (result, rounds, all_reads);

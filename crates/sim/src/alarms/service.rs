@@ -9,6 +9,10 @@ use crate::guest::BUCKET_NAME;
 /// The queue of all messages. The body of each is the number of its request.
 pub(super) const QUEUE: &str = "effects";
 
+/// The state of each key with this ending is large enough to be stored in pieces.
+const LARGE_KEYS: &[u8] = b"1";
+const BALLAST_BYTES: usize = 18_000;
+
 pub(super) struct Reminders;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,7 +33,9 @@ pub(super) enum Request {
 pub(super) struct State {
     /// The number of each alarm that was set, and its time.
     pub(super) armed: Vec<(u64, u64)>,
-    /// The same for each run of `wake`.
+    /// Puts the lists into different pieces, which must change together.
+    ballast: String,
+    /// The same as `armed` for each run of `wake`.
     pub(super) woken: Vec<(u64, u64)>,
     /// The number of each message.
     pub(super) sent: Vec<u64>,
@@ -49,7 +55,11 @@ impl State {
         envelope.enqueue(QUEUE, number.to_string());
     }
 
-    fn put(&self, envelope: &mut Envelope<'_>) {
+    fn put(&mut self, envelope: &mut Envelope<'_>) {
+        if self.ballast.is_empty() && envelope.key().ends_with(LARGE_KEYS) {
+            let mut rng = fastrand::Rng::with_seed(0);
+            self.ballast = std::iter::repeat_with(|| rng.alphanumeric()).take(BALLAST_BYTES).collect();
+        }
         envelope.set_state(serde_json::to_vec(self).expect("a state is plain data"));
     }
 }
@@ -62,6 +72,7 @@ impl Service for Reminders {
     const BUCKET: Option<&'static str> = Some(BUCKET_NAME);
     const NEEDS: Consistency = Consistency::Linearizable;
     const HAS_ALARMS: bool = true;
+    const HAS_STATE_IN_PIECES: bool = true;
 
     fn access(&self, request: &Request) -> Access {
         if matches!(request, Request::Read) { Access::Read } else { Access::ReadModifyWrite }

@@ -69,7 +69,6 @@ use crate::queues::{Event, LeaderId};
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, Census, Gap, Recovery, State, Store};
 use crate::sync::{PendingSync, SyncKind};
-use dispatch::gains_from_pause;
 use leader::Leader;
 pub(crate) use long_run::{GRACE, STOP_PATIENCE, check_moment, too_long};
 pub(crate) use pages::{no_other_copy, overlap};
@@ -246,7 +245,9 @@ impl Replica {
             leader.answer_confirmed(ctx, &self.raft, &mut answers);
             // These replies must not wait for the next proposal, which may run a long script.
             ctx.post(&mut answers);
-            let pauses = self.raft.applied().0 != applied_before && gains_from_pause(ctx);
+            // The writes that have waited take the next tick, so that the answered clients can join their entry.
+            let pauses =
+                self.raft.applied().0 != applied_before && !ctx.shard.queues.lock().writes.is_empty();
             has_more |= pauses || self.run_jobs(ctx, &mut answers);
         }
         ctx.post(&mut answers);

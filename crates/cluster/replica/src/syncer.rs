@@ -71,7 +71,6 @@ pub struct Syncer {
     steps: AtomicU64,
     /// The durations of the small syncs that clients have waited for.
     times: Arc<WaitTimes>,
-    runs_on_worker: AtomicBool,
 }
 
 impl Syncer {
@@ -86,7 +85,6 @@ impl Syncer {
             dirtied: Notify::new(),
             steps: AtomicU64::new(0),
             times: Arc::default(),
-            runs_on_worker: AtomicBool::new(false),
         }
     }
 
@@ -166,11 +164,6 @@ impl Syncer {
         Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 
-    /// Whether the last sync was so brief that a worker has waited for it.
-    pub fn runs_on_worker(&self) -> bool {
-        self.runs_on_worker.load(Ordering::Relaxed)
-    }
-
     async fn urgent_waiter(&self) {
         while !self.waiting.lock().iter().any(Waiter::is_urgent) {
             self.wake.notified().await;
@@ -192,7 +185,6 @@ impl Syncer {
             }
         }
         let engine = Arc::clone(engine);
-        self.runs_on_worker.store(false, Ordering::Relaxed);
         if waiters.iter().any(|waiter| matches!(waiter, Waiter::Marked(_) | Waiter::Background(_))) {
             return self.on_disk(move || engine.sync_marked()).await;
         }
@@ -200,7 +192,6 @@ impl Syncer {
             return self.on_disk(move || engine.sync()).await;
         }
         if let Some(result) = self.times.run_if_brief(|| engine.sync()) {
-            self.runs_on_worker.store(true, Ordering::Relaxed);
             return result;
         }
         let times = Arc::clone(&self.times);

@@ -12,13 +12,6 @@ use crate::holds::Throttle;
 use crate::job::{Answers, Job};
 use crate::queues::{LeaderId, Proof};
 
-/// Whether the next proposal should wait until the replies of the last one have left, and the sockets were polled.
-///
-/// A worker that syncs reads no requests meanwhile. So an early sync overlaps with nothing, and serves fewer writes.
-pub(super) fn gains_from_pause(ctx: &ReplicaContext<'_>) -> bool {
-    ctx.local.stores.syncer.runs_on_worker() && !ctx.shard.queues.lock().writes.is_empty()
-}
-
 impl Replica {
     /// Returns whether more jobs can run at once.
     pub(super) fn run_jobs(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {

@@ -23,18 +23,20 @@ pub(crate) fn writes(server: &mut Server, state_bytes: usize, size: Size) -> Res
     cost(server, || program.run("write", CONNECTIONS, size))
 }
 
-/// The cost of alarms that are not due.
+/// The cost of idle nodes with the same keys, without alarms and with alarms that are not due.
 pub(crate) fn waiting_alarms(server: &mut Server, size: Size) -> Result<Figures> {
     let mut programs = start(server)?;
     let program = programs.first_mut().context("the row has no node")?;
-    without_errors(program.run("alarms-far", ARMING_TASKS, size)?)?;
-    settle(server)?;
-    let before = server.processes.cpu_seconds()?;
-    sleep(size.time);
-    let cpu = server.processes.cpu_seconds()? - before;
     let mut figures = Figures::default();
-    figures.add("CPU of all nodes, % of a core", 100.0 * cpu / size.time.as_secs_f64());
-    figures.add("memory of all nodes, MB", server.processes.resident_bytes()? / 1e6);
+    for (step, load) in [("without alarms", "fill-0"), ("with alarms", "alarms-far")] {
+        without_errors(program.run(load, ARMING_TASKS, size)?)?;
+        settle(server)?;
+        let before = server.processes.cpu_seconds()?;
+        sleep(size.time);
+        let share = (server.processes.cpu_seconds()? - before) / size.time.as_secs_f64();
+        figures.add(format!("{step}: CPU of all nodes, % of a core"), 100.0 * share);
+        figures.add(format!("{step}: memory of all nodes, MB"), server.processes.resident_bytes()? / 1e6);
+    }
     Ok(figures)
 }
 

@@ -272,8 +272,8 @@ settings! {
         /// The memory for copies of hot records of buckets on disk. At least 1MiB. 0 means a sixteenth of the memory of the
         /// machine, or of the control group. The share grows beyond 8 GiB.
         disk_cache: ByteSize = ByteSize::default(), SIZE, "SLIPRING_DISK_CACHE";
-        /// The disk space to keep free. With less free space the node accepts only deletions, and with less than half of it
-        /// no writes. At least 1MiB. 0 means 5% of the disk, from 16MiB to 2GiB, but at most a quarter of the disk.
+        /// The disk space to keep free. With less free space the node accepts only writes that free space, such as deletions,
+        /// and with less than half of it no writes. At least 1MiB. 0 means 5% of the disk, from 16MiB to 2GiB, but at most a quarter of the disk.
         disk_reserve: ByteSize = ByteSize::default(), SIZE, "SLIPRING_DISK_RESERVE";
         /// The memory for clients: their input, requests and replies on all ports together. At least 64MiB. 0 means a
         /// quarter of the memory of the machine, or of the control group, and less below 768MiB.
@@ -354,7 +354,7 @@ settings! {
         /// The interval in milliseconds between two reports of metrics to the collector. 100 to 3,600,000. Also read from
         /// OTEL_METRIC_EXPORT_INTERVAL.
         otlp_interval_ms: u64 = 60_000, MILLISECONDS, "SLIPRING_OTLP_INTERVAL_MS";
-        /// The share of HTTP and gRPC requests that are traced, from 0 to 1. If a request has a header traceparent, that
+        /// The share of requests and Redis commands that are traced, from 0 to 1. If a request has a header traceparent, that
         /// header decides. Also read from OTEL_TRACES_SAMPLER_ARG.
         trace_share: f64 = 0.0, SHARE, "SLIPRING_TRACE_SHARE";
     }

@@ -104,7 +104,7 @@ fn parse(paths: &[PathBuf], contents: &[Content]) -> anyhow::Result<Vec<Domain>>
         let (place, text) = (path.display(), content.as_ref().map_err(|reason| anyhow!("{reason}"))?);
         let domain = yaml::read(text).and_then(|value| Ok(serde_path_to_error::deserialize(value)?));
         let domain: Domain = domain.with_context(|| {
-            format!("the limits in {place} are invalid; docs/use/limiter.md describes the format")
+            format!("the limits in {place} are invalid; docs/reference/envoy.md describes the format")
         })?;
         if domains.iter().any(|known| known.name() == domain.name()) {
             bail!(

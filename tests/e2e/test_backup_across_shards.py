@@ -103,6 +103,31 @@ def test_full_and_incremental_backups_keep_the_sum(bank, tmp_path):
         bank.audit_restore(tmp_path, acknowledged, "--backup", name)
 
 
+def test_backup_has_one_moment_of_all_strong_buckets(tmp_path):
+    """The outbox of an entity and its queue are such buckets: with two moments, a restore would lose or repeat messages."""
+    names = ["second", "first", "third"]
+    with running(1) as cluster, running(1) as other:
+        [node], [spare] = cluster.nodes, other.nodes
+        for name, shards in zip(names, (1, 1, 2), strict=True):
+            slipring("bucket", "create", name, "--preset", "strong", "--set", f"shards={shards}", node=node)
+        buckets = [client(node, name) for name in sorted(names)]
+
+        def count():
+            for bucket in buckets:
+                bucket.incr("count")
+
+        count()
+        with repeating(count):
+            taken = [backup("create", tmp_path, node=node)["id"] for _ in range(2)]
+        for number, backup_id in enumerate(taken):
+            counts = []
+            for name in sorted(names):
+                copy = f"{name}-{number}"
+                backup("restore", tmp_path, "--backup", backup_id, "--bucket", name, "--as", copy, node=spare)
+                counts.append(int(client(spare, copy).get("count")))
+            assert counts[0] >= counts[1] >= counts[2] >= counts[0] - 1, counts
+
+
 @pytest.mark.parametrize("interval", ["1h", "2s"], ids=["one_backup", "many_backups"])
 def test_each_moment_of_the_archive_keeps_the_sum(bank, tmp_path, interval):
     with bank.busy():

@@ -5,18 +5,20 @@
 //! Invariant: a manifest appears only after every file that it names was read back: by this backup, or by an earlier one if the
 //! target shows no change of the file since then.
 
+mod shards;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde::Serialize;
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, BucketPolicy, Position};
-use slipring_node::backup::{Catalogue, LogReader, SavedPage, Step};
+use slipring_node::backup::{Catalogue, SavedPage, Step};
 use slipring_ring::{BackupChange, BucketEntry, TakenBackup};
 
 use crate::archive::{Archive, FINISHED, UNFINISHED};
 use crate::blobs::{self, Saving, Snapshot};
-use crate::cluster::{Cluster, Progress, Session, ShardName, share};
+use crate::cluster::{Cluster, Progress, Session, share};
 use crate::error::{Error, time};
 use crate::files::{FILE_BYTES, FileName, Files};
 use crate::follow::LogFollower;
@@ -30,6 +32,7 @@ use crate::omissions::Omissions;
 use crate::size_limits::{unless_it_evicts, with_limit};
 use crate::transfers::Uploads;
 use crate::verify::read_back;
+use shards::Followed;
 
 /// The next backup is a full one after so many layers of a part, or so many increments. A reader keeps a file of each layer in memory.
 const LAYERS_MAX: usize = 16;
@@ -43,8 +46,6 @@ const SHARD_ATTEMPTS: usize = 3;
 const RESTARTS_MAX: usize = 8;
 /// The most bytes of the log between two pages of a shard. Without this limit, fast writers would leave no time for pages.
 const LOG_BYTES_PER_PAGE: u64 = 4 * 1024 * 1024;
-/// While a shard is read, the saved logs of the earlier ones are extended at this interval, before their shards drop entries.
-const EXTEND_INTERVAL: Duration = Duration::from_secs(20);
 /// The time for which a step is repeated once a bucket has failed. The same outage often concerns many buckets.
 const PATIENCE_AFTER_GAP: Duration = Duration::from_secs(10);
 
@@ -84,6 +85,8 @@ struct Taking<'t> {
     /// A time before the start that the manifest names.
     began: Instant,
     may_restart: bool,
+    /// The shards that are read, and whose saved logs must still grow to the end of the backup.
+    followed: Followed,
 }
 
 /// The end of the reading.
@@ -189,6 +192,7 @@ fn attempt(
         written_blob_bytes: 0,
         began,
         may_restart,
+        followed: Followed::new(),
     };
     taking.run(&base.iter().flat_map(Manifest::files).cloned().collect(), checked_until)
 }
@@ -339,11 +343,37 @@ impl Taking<'_> {
         Ok(Some(taken))
     }
 
+    /// The buckets with logs come first, so that their shards need not keep entries while the others are read.
     fn save_buckets(&mut self) -> Result<Saved, Error> {
-        let mut index = 0;
-        while let Some(saved) = self.manifest.content.buckets.get(index) {
-            let first = At { index, bucket: BucketId(saved.number), shard: 0 };
-            let mut outcome = self.save_bucket(first);
+        let (with_logs, others): (Vec<_>, Vec<_>) = (self.manifest.content.buckets.iter())
+            .partition(|saved| saved.policy.is_strong() && saved.policy.service != blobs::SERVICE);
+        let [with_logs, others] = [with_logs, others]
+            .map(|buckets| Vec::from_iter(buckets.into_iter().map(|saved| BucketId(saved.number))));
+        if self.save_shards(&with_logs)? == Saved::Outdated {
+            return Ok(Saved::Outdated);
+        }
+        self.for_each_bucket(&others, &mut |taking, first| {
+            if taking.bucket(first).policy.service == blobs::SERVICE {
+                taking.repeat(first, Self::save_blobs)
+            } else {
+                taking.read(first, None)
+            }
+        })
+    }
+
+    /// Takes a step for the first part of each bucket that has no gap. A bucket whose step fails gets one.
+    fn for_each_bucket(
+        &mut self,
+        buckets: &[BucketId],
+        step: &mut dyn FnMut(&mut Self, At) -> Result<(), Error>,
+    ) -> Result<Saved, Error> {
+        for bucket in buckets {
+            let Some(first) = self.first_part(*bucket) else { continue };
+            let saved = self.bucket(first);
+            if matches!(saved.gap, Some(Gap::Failed(_))) {
+                continue;
+            }
+            let mut outcome = if saved.saved_parts().is_empty() { Ok(()) } else { step(self, first) };
             let present = self.present_policy(first)?;
             let saved = &mut self.bucket(first).policy;
             if let Some(limit) = present.as_ref().map(BucketPolicy::size_limit) {
@@ -373,17 +403,22 @@ impl Taking<'_> {
                     if current != first.bucket && self.may_restart {
                         return Ok(Saved::Outdated);
                     }
-                    if !now.buckets.contains_key(&current) {
-                        let name = self.manifest.content.buckets.remove(index).name;
+                    if now.buckets.contains_key(&current) {
+                        self.bucket(first).gap = Some(Gap::Failed(error.to_string()));
+                    } else {
+                        let name = self.manifest.content.buckets.remove(first.index).name;
                         self.progress.warn(&format!("the bucket {name} was deleted during the backup"));
-                        continue;
                     }
-                    self.bucket(first).gap = Some(Gap::Failed(error.to_string()));
                 }
             }
-            index += 1;
         }
         Ok(Saved::All)
+    }
+
+    /// `None` if the bucket was deleted during the backup.
+    fn first_part(&self, bucket: BucketId) -> Option<At> {
+        let index = self.manifest.content.buckets.iter().position(|saved| saved.number == bucket.0)?;
+        Some(At { index, bucket, shard: 0 })
     }
 
     /// The policy of a strong bucket now, if it can have changed since the backup began.
@@ -394,43 +429,6 @@ impl Taking<'_> {
         let mut now = self.session.catalogue()?;
         self.manifest.summary.note_protocol(now.level);
         Ok(now.buckets.remove(&at.bucket).map(|entry| entry.policy))
-    }
-
-    fn save_bucket(&mut self, first: At) -> Result<(), Error> {
-        let bucket = self.bucket(first);
-        if bucket.saved_parts().is_empty() {
-            return Ok(());
-        } else if bucket.policy.service == blobs::SERVICE {
-            return self.repeat(first, Self::save_blobs);
-        } else if !bucket.policy.is_strong() {
-            return self.read(first, None);
-        }
-        let shards = (0..bucket.parts.len() as u8).map(|shard| At { shard, ..first });
-        for at in shards.clone() {
-            if !self.extend_log(at, None)? {
-                self.repeat(at, Self::read_shard)?;
-            }
-        }
-        // The shards share a moment only if the logs of the first ones reach past the reading of the last.
-        if !self.has_common_end(first) {
-            return shards.rev().skip(1).try_for_each(|at| self.extend_log(at, None).map(drop));
-        }
-        for _ in 0..SHARD_ATTEMPTS {
-            // The entries up to one time contain each transaction across shards wholly or not at all.
-            let end_ms =
-                self.bucket(first).parts.iter().flat_map(|part| &part.log).map(|log| log.until_ms).max();
-            let mut is_whole = true;
-            for at in shards.clone() {
-                if !self.extend_log(at, end_ms)? {
-                    is_whole = false;
-                    self.repeat(at, Self::read_shard)?;
-                }
-            }
-            if is_whole {
-                return Ok(());
-            }
-        }
-        Err(Error::Refused("the logs of its shards outrun the backup; use a faster target, or take the backup at a quieter time".to_owned()))
     }
 
     fn count_bytes(&mut self, old: &BTreeSet<FileName>) {
@@ -498,44 +496,6 @@ impl Taking<'_> {
         Ok(())
     }
 
-    fn read_shard(&mut self, at: At) -> Result<(), Error> {
-        self.part(at).log = None;
-        let shard = self.shard_name(at);
-        let mut follower = LogFollower::begin(&mut self.session, shard, LogReader::Backup)?;
-        let read = self.read(at, Some(&mut follower));
-        if read.is_err() || !self.has_common_end(at) {
-            follower.release(&mut self.session);
-        }
-        read
-    }
-
-    /// Whether the saved logs of a bucket must end at one time, because it may have transactions across shards.
-    fn has_common_end(&mut self, at: At) -> bool {
-        self.bucket(at).parts.len() > 1
-    }
-
-    /// Adds the later entries to the saved log of a shard, perhaps only up to a time. Returns `false` if it has no saved log, or if
-    /// they have left the shard.
-    fn extend_log(&mut self, at: At, end_ms: Option<u64>) -> Result<bool, Error> {
-        let Some(log) = self.part(at).log.clone() else { return Ok(false) };
-        let mut follower = LogFollower::resume(self.shard_name(at), LogReader::Backup, log);
-        let caught_up = match end_ms {
-            Some(end_ms) => follower.read_until(&mut self.session, self.files, end_ms),
-            None => follower.catch_up(&mut self.session, self.files, u64::MAX).map(drop),
-        };
-        // A bucket with several shards needs the next entries too, once its other shards are read.
-        if end_ms.is_some() || !self.has_common_end(at) {
-            follower.release(&mut self.session);
-        }
-        match caught_up {
-            Ok(()) => follower.flush(self.files)?,
-            Err(error) if error.is_conflict() => return Ok(false),
-            Err(error) => return Err(error),
-        }
-        self.part(at).log = Some(follower.log);
-        Ok(true)
-    }
-
     /// Reads all records of a part, and adds a layer. A shard has a log, which begins before the first page.
     fn read(&mut self, at: At, mut follower: Option<&mut LogFollower>) -> Result<(), Error> {
         self.await_files_of(at)?;
@@ -544,7 +504,6 @@ impl Taking<'_> {
         let mut difference = Difference::to(self.files, &base)?;
         let mut next = Some(Position(0));
         let mut newest = 0;
-        let mut extended_at = Instant::now();
         while let Some(from) = next {
             self.progress.show(&work, share(from));
             let page: SavedPage = match &mut follower {
@@ -562,12 +521,7 @@ impl Taking<'_> {
             records.sort_by(|one, other| order(one).cmp(&order(other)));
             records.iter().try_for_each(|record| difference.add(record))?;
             next = page.next;
-            if extended_at.elapsed() >= EXTEND_INTERVAL && self.has_common_end(at) {
-                for shard in 0..at.shard {
-                    self.extend_log(At { shard, ..at }, None)?;
-                }
-                extended_at = Instant::now();
-            }
+            self.follow_earlier_shards(at)?;
             if Instant::now() >= self.note.0 {
                 self.note_progress(at, &base, difference.layer())?;
             }
@@ -611,10 +565,6 @@ impl Taking<'_> {
             Err(Error::Target(_)) => Ok(()),
             written => written,
         }
-    }
-
-    fn shard_name(&mut self, at: At) -> ShardName {
-        ShardName { bucket: at.bucket, number: at.shard, of: self.bucket(at).parts.len() as u8 }
     }
 
     fn bucket(&mut self, at: At) -> &mut SavedBucket {

@@ -129,7 +129,10 @@ impl LogFollower {
         files: Files<'_>,
         end_ms: u64,
     ) -> Result<(), Error> {
-        session.ask::<()>(&Step::PassTime(self.shard.bucket, self.shard.number, end_ms))?;
+        // Only transactions across shards give an entry another time than that of its clock.
+        if self.shard.of > 1 {
+            session.ask::<()>(&Step::PassTime(self.shard.bucket, self.shard.number, end_ms))?;
+        }
         self.end_ms = end_ms;
         self.catch_up(session, files, u64::MAX)?;
         self.log.until_ms = end_ms;
@@ -160,6 +163,11 @@ impl LogFollower {
 
     pub(crate) fn release(&mut self, session: &mut Session<'_>) {
         session.hold(self.shard, self.report(None));
+    }
+
+    /// Ends the hold of a reader whose follower is gone.
+    pub(crate) fn forget(session: &mut Session<'_>, shard: ShardName, reader: LogReader) {
+        session.hold(shard, LogHold { reader, after: None, saved_bytes: 0 });
     }
 
     fn report(&mut self, after: Option<u64>) -> LogHold {

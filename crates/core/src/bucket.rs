@@ -20,7 +20,7 @@ const CONCURRENT_READS_MAX: usize = 256;
 
 /// A handle for one bucket. Clones refer to the same bucket.
 ///
-/// Keys have 1 to 4096 bytes, and values at most 64 MiB. Every method fails with `Unavailable` if too few replicas can be
+/// Keys have at most 4096 bytes, and values at most 64 MiB. Every method fails with `Unavailable` if too few replicas can be
 /// reached, and with `OutcomeUnknown` if a write may have happened.
 #[derive(Clone)]
 pub struct Bucket {

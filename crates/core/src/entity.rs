@@ -71,7 +71,7 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// As [`Service::MIN_VERSION`](crate::service::Service::MIN_VERSION).
     const MIN_VERSION: u32 = 0;
 
-    /// The size to which the encoded state may grow, at most 32 MiB. Each call decodes all of it, and each change stores all of it.
+    /// The size to which the encoded state may grow, at most 32 MiB. Each call decodes all of it.
     const STATE_BYTES_MAX: usize = 1024 * 1024;
 
     /// The argument of [`read`](Self::read).

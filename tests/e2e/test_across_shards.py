@@ -252,6 +252,7 @@ def test_wide_and_narrow_writers_do_not_starve_each_other(connect):
 
 
 def test_script_follows_pointers_that_others_change(connect):
+    """A run that has lost a lock may see a circle of old and new pointers. It must not keep the other keys until its time limit."""
     chase = """local key, seen = ARGV[1], {}
         while key ~= 'end' do seen[#seen + 1] = key key = redis.call('GET', key) end
         redis.call('RPUSH', 'ends', seen[#seen]) return seen"""
@@ -264,8 +265,8 @@ def test_script_follows_pointers_that_others_change(connect):
 
     wire = connect()
     with repeating(link):
-        chains = [wire.ask("EVAL", chase, 0, A) for _ in range(20)]
-    assert [sorted(chain) for chain in chains] == [sorted(key.encode() for key in KEYS)] * 20
+        chains = [wire.ask("EVAL", chase, 0, A) for _ in range(100)]
+    assert [sorted(chain) for chain in chains] == [sorted(key.encode() for key in KEYS)] * 100
     assert wire.ask("LRANGE", "ends", 0, -1) == [chain[-1] for chain in chains]
 
 

@@ -230,6 +230,13 @@ impl Attempt {
         }
     }
 
+    /// Checks that it has lost no lock. Its records are then one state of the bucket, whatever happens later.
+    pub(super) async fn confirm_locks(&mut self) -> Result<(), Failure> {
+        let nothing = || Questions { bytes_max: SMALL_ANSWER_BYTES, ..Questions::default() };
+        let mut questions = self.joined.keys().map(|number| (*number, nothing())).collect();
+        self.ask(&mut questions, |_, _, _| {}).await
+    }
+
     /// Sends one `Lock` to each of some shards. It takes their watched keys, which stay locked after the first check.
     async fn ask(
         &mut self,

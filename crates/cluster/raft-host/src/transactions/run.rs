@@ -198,17 +198,22 @@ impl<'t> Transaction<'t> {
             attempt.keep(fetched.bytes())?;
             let is_in_time = local.now() < self.deadline;
             let now_ms = attempt.now_ms();
-            let result = if short_rounds >= SHORT_ROUNDS_MIN && group.has_one_client() && may_wait_in_place()
-            {
-                let run = |fetched: &Fetched| drop(self.run_apart(group, fetched, now_ms, random));
-                let chased = chase(attempt, self.renewal, &mut fetched, run);
+            let may_chase = short_rounds >= SHORT_ROUNDS_MIN && group.has_one_client() && may_wait_in_place();
+            let mut result = if may_chase { None } else { self.run_briefly(group, &fetched, now_ms, random) };
+            if result.is_none() {
+                // After a lost lock, the records may be from two states. A script could loop on those, and keep its other locks.
                 group.set_between_runs(true);
-                short_rounds = 0;
-                attempt = chased.inspect_err(|_| _ = self.renew_deadline())?;
-                None
-            } else {
-                Some(self.run_in_time(group, &fetched, now_ms, random))
-            };
+                attempt.confirm_locks().await?;
+                if may_chase && may_wait_in_place() {
+                    let run = |fetched: &Fetched| drop(self.run_apart(group, fetched, now_ms, random));
+                    let chased = chase(attempt, self.renewal, &mut fetched, run);
+                    group.set_between_runs(true);
+                    short_rounds = 0;
+                    attempt = chased.inspect_err(|_| _ = self.renew_deadline())?;
+                } else {
+                    result = Some(self.run_apart(group, &fetched, now_ms, random));
+                }
+            }
             if (self.is_long || rounds > USUAL_ROUNDS) && is_in_time {
                 attempt.deadline = self.renew_deadline();
             }
@@ -311,31 +316,29 @@ impl<'t> Transaction<'t> {
         self.deadline
     }
 
-    /// Runs the request for a moment, and otherwise on a thread without other tasks.
-    fn run_in_time(
+    /// Runs the request for a moment. Returns `None` if it needs a thread without other tasks.
+    fn run_briefly(
         &mut self,
         group: &mut Group,
         fetched: &Fetched,
         now_ms: u64,
         random: u64,
-    ) -> Result<Divided, Error> {
-        let local = &self.host.local;
-        if !self.is_long
-            && !group.requests().any(|item| item.transaction().is_some_and(TransactionItem::is_large))
+    ) -> Option<Result<Divided, Error>> {
+        if self.is_long
+            || group.requests().any(|item| item.transaction().is_some_and(TransactionItem::is_large))
         {
-            let began = local.now();
-            let is_late = Cell::new(false);
-            let check_time = || {
-                is_late.set(local.now().since(began) >= QUICK_RUN);
-                if is_late.get() { Err(Error::unavailable("the request needs more time")) } else { Ok(()) }
-            };
-            let result = self.run_once(group, fetched, now_ms, random, &check_time);
-            if result.is_ok() || !is_late.get() || fetched.has_missed() || group.is_shared() {
-                return result;
-            }
-            self.is_long = true;
+            return None;
         }
-        self.run_apart(group, fetched, now_ms, random)
+        let local = &self.host.local;
+        let began = local.now();
+        let is_late = Cell::new(false);
+        let check_time = || {
+            is_late.set(local.now().since(began) >= QUICK_RUN);
+            if is_late.get() { Err(Error::unavailable("the request needs more time")) } else { Ok(()) }
+        };
+        let result = self.run_once(group, fetched, now_ms, random, &check_time);
+        self.is_long = result.is_err() && is_late.get() && !fetched.has_missed() && !group.is_shared();
+        (!self.is_long).then_some(result)
     }
 
     fn run_apart(
@@ -373,11 +376,18 @@ impl<'t> Transaction<'t> {
         let mut workspace = Workspace::default();
         let (bucket, mut proposal) = self.propose(&view, fetched, now_ms, random, &mut workspace)?;
         let site = Site { requests: self.host.requests(), view: &view, bucket };
-        // On keys that only seem absent, a script may loop for ever. So it guesses no longer than it has run before.
+        // On keys that only seem absent, or on records whose locks were not confirmed, a script may loop for ever. So after its first
+        // miss, or its last fetch, it goes on no longer than it has run before.
         let began = local.now();
         let guessing = Cell::new(None);
+        let confirmed_count = fetched.count();
+        let last_count = Cell::new(confirmed_count);
         let check_time = || {
-            if fetched.has_missed() {
+            let count = fetched.count();
+            if last_count.replace(count) != count {
+                guessing.set(None);
+            }
+            if fetched.has_missed() || count > confirmed_count {
                 let now = local.now();
                 let (until, checks) =
                     guessing.get().unwrap_or((now.after(now.since(began).max(QUICK_RUN)), 0));

@@ -42,6 +42,8 @@ const FIRST_STEP_PATIENCE: Duration = Duration::from_secs(15);
 const STEP_PATIENCE_FACTOR: u32 = 3;
 /// The least and the most delay between two attempts.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
+/// The rest before a member is asked again.
+const INSIST_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between two looks for an abandoned fence.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// A request is in no table between two of its steps, so a member must be idle at several checks in a row.
@@ -141,7 +143,7 @@ impl Fencer {
         if buckets.is_empty() && matches!(switch, Switch::Labels(_)) {
             return Ok(());
         }
-        let raised = self.raise(buckets, members).await?;
+        let raised = self.raise(buckets, members, Duration::ZERO).await?;
         let committed = self.seal_and_commit(&raised, switch).await;
         if committed.is_err() {
             self.lift(raised.id, raised.patience).await;
@@ -157,7 +159,8 @@ impl Fencer {
         source: BucketId,
     ) -> Result<RaisedFence, Error> {
         let members = self.responsive_members().await?;
-        let raised = self.raise([source].into(), members).await;
+        // The driver limits the pause by itself, and must get through on slow disks without a longer request timeout.
+        let raised = self.raise([source].into(), members, FIRST_STEP_PATIENCE).await;
         let raised = raised.map_err(|(Failure::Passing(error) | Failure::Final(error))| error)?;
         Ok(RaisedFence {
             id: raised.id,
@@ -166,7 +169,12 @@ impl Fencer {
         })
     }
 
-    async fn raise(&self, buckets: BTreeSet<BucketId>, members: BTreeSet<NodeId>) -> Result<Raised, Failure> {
+    async fn raise(
+        &self,
+        buckets: BTreeSet<BucketId>,
+        members: BTreeSet<NodeId>,
+        member_patience: Duration,
+    ) -> Result<Raised, Failure> {
         let layout = self.node.layout();
         check_majorities(&layout, self.node.layout_group().voters, &buckets, &members)
             .map_err(Failure::Final)?;
@@ -176,11 +184,12 @@ impl Fencer {
         self.barrier(&buckets).await?;
         let id = u64::from_le_bytes(self.node.running.local.peering.own.entropy.bytes());
         let proposed_at = Instant::now();
-        match self.propose(FenceChange::Raise(id, buckets.clone()), FIRST_STEP_PATIENCE).await {
+        let raise = FenceChange::Raise(id, buckets.clone());
+        match self.propose_and_insist(raise, FIRST_STEP_PATIENCE, member_patience).await {
             Ok(epoch) => {
                 let patience = (proposed_at.elapsed() * STEP_PATIENCE_FACTOR)
                     .clamp(PROPOSAL_PATIENCE, FIRST_STEP_PATIENCE);
-                Ok(Raised { id, epoch, buckets, members, proposed_at, patience })
+                Ok(Raised { id, epoch, buckets, members, proposed_at, patience, member_patience })
             }
             Err(error) => {
                 self.lift(id, PROPOSAL_PATIENCE).await;
@@ -195,11 +204,12 @@ impl Fencer {
     }
 
     async fn seal(&self, raised: &Raised) -> Result<(), Error> {
-        let Raised { buckets, members, .. } = raised;
+        let Raised { id, ref buckets, ref members, patience, member_patience, .. } = *raised;
         // Safety needs only the seal. This step spares the requests in flight its rejection.
-        self.ask_all(members, &Question { epoch: raised.epoch, drained: buckets.clone() }).await?;
-        let epoch = self.propose(FenceChange::Seal(raised.id), raised.patience).await?;
-        self.ask_all(members, &Question { epoch, drained: BTreeSet::new() }).await?;
+        self.insist(members, &Question { epoch: raised.epoch, drained: buckets.clone() }, member_patience)
+            .await?;
+        let epoch = self.propose_and_insist(FenceChange::Seal(id), patience, member_patience).await?;
+        self.insist(members, &Question { epoch, drained: BTreeSet::new() }, member_patience).await?;
         // The replicas may have changed since the first check.
         check_majorities(&self.node.layout(), self.node.layout_group().voters, buckets, members)
     }
@@ -265,6 +275,22 @@ impl Fencer {
         Ok(epochs.into_keys().collect())
     }
 
+    /// Repeats a question for some time, because a member works on it for only one request timeout.
+    async fn insist(
+        &self,
+        members: &BTreeSet<NodeId>,
+        question: &Question,
+        time: Duration,
+    ) -> Result<(), Error> {
+        let deadline = Instant::now() + time;
+        loop {
+            match self.ask_all(members, question).await {
+                Err(_) if Instant::now() < deadline => sleep(INSIST_INTERVAL).await,
+                answered => return answered,
+            }
+        }
+    }
+
     async fn ask_all(&self, members: &BTreeSet<NodeId>, question: &Question) -> Result<(), Error> {
         let answers = join_all(members.iter().map(|member| self.ask(*member, question))).await;
         answers.into_iter().try_for_each(|answer| answer.map(drop))
@@ -310,12 +336,23 @@ impl Fencer {
 
     /// Returns the epoch of the step, once this node uses it.
     async fn propose(&self, change: FenceChange, patience: Duration) -> Result<u64, Error> {
+        self.propose_and_insist(change, patience, Duration::ZERO).await
+    }
+
+    /// As [`Self::propose`], with `own_patience` for this node to use the step.
+    async fn propose_and_insist(
+        &self,
+        change: FenceChange,
+        patience: Duration,
+        own_patience: Duration,
+    ) -> Result<u64, Error> {
         let proposal = Proposal::Amendment(Amendment::Fence { change, author: None });
         let group = self.node.running.local.routing.group();
         let Applied::Changed { epoch } = group.submit(proposal, patience).await? else {
             return Err(unreadable());
         };
-        self.reach(epoch).await.map(|()| epoch)
+        let question = Question { epoch, drained: BTreeSet::new() };
+        self.insist(&[self.node.id()].into(), &question, own_patience).await.map(|()| epoch)
     }
 
     async fn reach(&self, epoch: u64) -> Result<(), Error> {
@@ -369,6 +406,8 @@ struct Raised {
     proposed_at: Instant,
     /// The time for each further step of the layout group.
     patience: Duration,
+    /// The time for which a member that lags is asked again.
+    member_patience: Duration,
 }
 
 /// The failure of one attempt.

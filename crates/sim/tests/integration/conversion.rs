@@ -22,7 +22,7 @@ fn cancellation_within_the_fence_rejects_no_request() {
 #[test]
 fn conversions_end_on_slow_disks() {
     let report = run_slow(0, Slowness { sync_ms: 200, distance_ms: 0 });
-    assert!(report.verdict.is_ok(), "{report}");
+    assert!(report.verdict.is_ok(), "{}", report.story());
 }
 
 #[test]

@@ -34,6 +34,10 @@ const FENCE_TIME: Duration = Duration::from_millis(750);
 /// round trips, but copy nothing, so busy writers cannot prolong their own pause.
 const ROUND_LAYOUT_CHANGES: u32 = 2;
 const FENCE_LAYOUT_CHANGES: u32 = 8;
+/// The data may be on a slower disk than the layout. So a change of the layout counts as at least this many syncs of the data.
+const LAYOUT_CHANGE_SYNCS: u32 = 3;
+/// The fastest of this many syncs counts, because a busy moment says little about a disk.
+const SYNC_SAMPLES: usize = 3;
 const FENCE_TIME_MAX: Duration = Duration::from_secs(60);
 /// If a change of the layout takes longer, not even the first fence assumes a fast cluster.
 const SLOW_LAYOUT_CHANGE: Duration = Duration::from_millis(500);
@@ -171,7 +175,7 @@ impl<'c> Driver<'c> {
         };
         // After these two steps, each write of an earlier attempt is either visible or rejected.
         copier.collect().await?;
-        self.layout_change = began.elapsed();
+        self.layout_change = began.elapsed().max(sync_time(&copier.buckets).await? * LAYOUT_CHANGE_SYNCS);
         self.barrier(self.target).await?;
         self.long_rounds = 0;
         while self.current().is_some() {
@@ -354,6 +358,17 @@ impl<'c> Driver<'c> {
     fn publish(&self) {
         *self.converter.progress.lock() = Some((self.target, self.progress.clone()));
     }
+}
+
+/// The time in which all members sync their data.
+async fn sync_time(buckets: &Buckets<'_>) -> Result<Duration, Error> {
+    let mut fastest = Duration::MAX;
+    for _ in 0..SYNC_SAMPLES {
+        let began = Instant::now();
+        buckets.ask_all::<()>(Task::Sync).await?;
+        fastest = fastest.min(began.elapsed());
+    }
+    Ok(fastest)
 }
 
 fn too_slow() -> Error {

@@ -23,7 +23,7 @@ pub fn needs_order() -> Error {
 
 pub(crate) fn subkey(kind: Kind, member: &[u8]) -> Subkey {
     if member.len() <= SHORT_BYTES_MAX {
-        let mut subkey = smallvec::from_elem(SHORT, 2 + member.len());
+        let mut subkey: Subkey = std::iter::repeat_n(SHORT, 2 + member.len()).collect();
         if let [first, _, rest @ ..] = subkey.as_mut_slice() {
             *first = kind as u8;
             rest.copy_from_slice(member);

@@ -230,7 +230,7 @@ fn change_page(
 
     let keeps_shape = shape.is_packed() || !pages.may_pack;
     if let Some(bytes) = new_bytes.filter(|_| keeps_shape && !is_full && length > shape.header_bytes()) {
-        let mut encoded: EntryBytes = smallvec::from_elem(0, bytes);
+        let mut encoded: EntryBytes = std::iter::repeat_n(0, bytes).collect();
         shape.write(&mut Gap(&mut encoded), new);
         // After a removal, the old separator still lies between the keys of the page and those before it.
         if step.selected.start > shape.header_bytes() || shape.has_no_keys() || new.is_empty() {

@@ -159,8 +159,7 @@ mod tests {
             "domain: web\ndescriptors:\n  - key: a\n    rate_limit: {unit: eon, requests_per_unit: 1}\n",
         );
         assert!(
-            read(&[&bad])
-                .is_err_and(|error| error.contains("second, minute") && error.contains("limiter.md"))
+            read(&[&bad]).is_err_and(|error| error.contains("second, minute") && error.contains("envoy.md"))
         );
     }
 }

@@ -10,7 +10,7 @@
 mod flow;
 mod uneven;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use slipring_model::NodeId;
@@ -53,6 +53,20 @@ impl Burdens {
     }
 }
 
+/// What the solver weighs against each other, within the fair shares.
+#[derive(Clone, Copy)]
+struct Costs<'c> {
+    burdens: &'c Burdens,
+    /// The partitions that move only if no others can.
+    firm: &'c BTreeSet<usize>,
+}
+
+impl Costs<'_> {
+    fn of_move(self, partition: usize) -> i64 {
+        if self.firm.contains(&partition) { FIRM_MOVE } else { 1 }
+    }
+}
+
 /// Why there is no placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Infeasible {
@@ -82,6 +96,8 @@ const BEYOND_SHARE: i64 = 1 << 24;
 const EXCESS_STEPS: i64 = 8;
 /// The cost of the copy that rounds up a node's share, for each one that it has elsewhere. It is worth a short chain of moves.
 const BURDEN: i64 = 4;
+/// The cost of a move of a firm partition. It is worth a long chain of other moves.
+const FIRM_MOVE: i64 = 16;
 
 /// Places every partition and moves as few copies as possible from `before`.
 ///
@@ -97,6 +113,33 @@ pub(crate) fn solve_beside(
     before: &Placement,
     burdens: &Burdens,
 ) -> Result<Placement, Infeasible> {
+    solve_at(request, before, Costs { burdens, firm: &BTreeSet::new() })
+}
+
+/// As [`solve`], but the `homes` of shards move only to balance each other. A whole shard follows its home, so a move that only
+/// evens out the partitions would copy gigabytes, and take the leader from its clients.
+pub(crate) fn solve_with_homes(
+    request: &Request,
+    before: &Placement,
+    homes: &BTreeSet<usize>,
+) -> Result<Placement, Infeasible> {
+    let placed = solve(request, before)?;
+    let homes_in = |placement: &Placement| -> Placement {
+        homes.iter().filter_map(|home| placement.get(*home).cloned()).collect()
+    };
+    let homes_before = homes_in(before);
+    if homes_before.is_empty() || homes_in(&placed) == homes_before {
+        return Ok(placed);
+    }
+    let homes_after = solve(&Request { partitions: homes.len() as u16, ..request.clone() }, &homes_before)?;
+    let mut wanted = before.clone();
+    for (home, nodes) in homes.iter().zip(homes_after) {
+        *wanted.get_mut(*home).expect("a home is a partition") = nodes;
+    }
+    solve_at(request, &wanted, Costs { burdens: &Burdens::default(), firm: homes })
+}
+
+fn solve_at(request: &Request, before: &Placement, costs: Costs<'_>) -> Result<Placement, Infeasible> {
     let nodes: Vec<(NodeId, &str, u64)> = request
         .nodes
         .iter()
@@ -112,9 +155,9 @@ pub(crate) fn solve_beside(
     let sets = match request.replicas == ON_ALL_NODES || usize::from(request.replicas) >= nodes.len() {
         // Each node has a copy of everything, so there is no choice.
         true => vec![nodes.iter().map(|(node, ..)| *node).collect(); request.partitions.into()],
-        false => choose_sets(request, &nodes, before, burdens)?,
+        false => choose_sets(request, &nodes, before, costs)?,
     };
-    Ok(order_sets(sets, &nodes, before, burdens))
+    Ok(order_sets(sets, &nodes, before, costs))
 }
 
 /// Chooses each partition's nodes.
@@ -122,7 +165,7 @@ fn choose_sets(
     request: &Request,
     nodes: &[(NodeId, &str, u64)],
     before: &Placement,
-    burdens: &Burdens,
+    costs: Costs<'_>,
 ) -> Result<Placement, Infeasible> {
     let mut zones: Vec<&str> = nodes.iter().map(|(_, zone, _)| *zone).collect();
     zones.sort_unstable();
@@ -143,7 +186,7 @@ fn choose_sets(
         let held = before.get(partition).map_or(&[][..], Vec::as_slice);
         let choice = nodes.iter().enumerate().map(|(index, (node, zone, _))| {
             let zone = zones.binary_search(zone).unwrap_or(0);
-            let cost = i64::from(!held.contains(node));
+            let cost = if held.contains(node) { 0 } else { costs.of_move(partition) };
             (*node, network.edge(shape.zone(partition, zone), shape.node(index), 1, cost))
         });
         choices.push(choice.collect());
@@ -154,7 +197,7 @@ fn choose_sets(
     for (index, (share, (node, ..))) in
         shares(nodes, total, partitions as i64, bounds).into_iter().zip(nodes).enumerate()
     {
-        let burden = burdens.copies.get(node).copied().unwrap_or(0);
+        let burden = costs.burdens.copies.get(node).copied().unwrap_or(0);
         price_share(&mut network, shape.node(index), shape.sink(), (share, burden), partitions as i64);
     }
     if network.solve(shape.source(), shape.sink()) < total {
@@ -308,9 +351,9 @@ fn order_sets(
     sets: Placement,
     nodes: &[(NodeId, &str, u64)],
     before: &Placement,
-    burdens: &Burdens,
+    costs: Costs<'_>,
 ) -> Placement {
-    let primaries = choose_primaries(&sets, nodes, before, burdens);
+    let primaries = choose_primaries(&sets, nodes, before, costs);
     let order = |(partition, (mut set, primary)): (usize, (Vec<NodeId>, Option<NodeId>))| {
         let held = before.get(partition).map_or(&[][..], Vec::as_slice);
         let rank = |node: &NodeId| held.iter().position(|other| other == node).unwrap_or(usize::MAX);
@@ -331,7 +374,7 @@ fn choose_primaries(
     sets: &Placement,
     nodes: &[(NodeId, &str, u64)],
     before: &Placement,
-    burdens: &Burdens,
+    costs: Costs<'_>,
 ) -> Vec<Option<NodeId>> {
     let (partitions, count) = (sets.len(), nodes.len());
     let (source, sink) = (0, 1);
@@ -342,7 +385,8 @@ fn choose_primaries(
         let was = before.get(partition).and_then(|held| held.first());
         let choice = nodes.iter().enumerate().filter(|(_, (node, ..))| set.contains(node)).map(
             |(index, (node, ..))| {
-                (*node, network.edge(2 + partition, 2 + partitions + index, 1, i64::from(was != Some(node))))
+                let cost = if was == Some(node) { 0 } else { costs.of_move(partition) };
+                (*node, network.edge(2 + partition, 2 + partitions + index, 1, cost))
             },
         );
         choices.push(choice.collect());
@@ -351,7 +395,7 @@ fn choose_primaries(
     let everyone: Vec<usize> = (0..count).collect();
     share_out(nodes, &everyone, partitions as i64, partitions as i64, &mut shares);
     for (index, (share, (node, ..))) in shares.into_iter().zip(nodes).enumerate() {
-        let burden = burdens.primaries.get(node).copied().unwrap_or(0);
+        let burden = costs.burdens.primaries.get(node).copied().unwrap_or(0);
         price_share(&mut network, 2 + partitions + index, sink, (share, burden), partitions as i64);
     }
     network.solve(source, sink);

@@ -8,6 +8,8 @@
 //!
 //! Invariant: until the split has finished, both halves of a shard have the same target.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, BucketPolicy, Together, limits};
 
@@ -328,6 +330,16 @@ impl Layout {
             return Ok(());
         };
         Err(Refused::Impossible(obstacle.to_owned()))
+    }
+
+    /// The partitions of a table that are homes of shards with `shards=auto`.
+    pub(super) fn growing_homes(&self, table: TableId) -> BTreeSet<usize> {
+        // All members must compute the same placement.
+        if !self.has_used(GROWTH_LEVEL) {
+            return BTreeSet::new();
+        }
+        let growing = self.shards().filter(|(bucket, ..)| self.shard_bytes(*bucket).is_some());
+        growing.filter(|(.., (id, _))| *id == table).map(|(.., (_, home))| home.index()).collect()
     }
 
     /// The weights of the pieces that the solver places in the table of a bucket that has split.

@@ -17,7 +17,7 @@ use slipring_model::{NodeId, limits, planted};
 
 use super::deferral::QuorumCheck;
 use super::{Layout, StandIns, TableId};
-use crate::placement::{Burdens, Infeasible, Placement, Request, even_out, solve, solve_beside};
+use crate::placement::{Burdens, Infeasible, Placement, Request, even_out, solve_beside, solve_with_homes};
 
 /// One node's copy of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ impl Layout {
                     burdens.add(&placed);
                     placed
                 }
-                None => solve(&request, &before)?,
+                None => solve_with_homes(&request, &before, &self.growing_homes(id))?,
             };
             if table.is_empty() {
                 table = placed.iter().map(|nodes| new_holders(nodes, index, since)).collect();

@@ -307,3 +307,37 @@ fn only_changes_of_keys_or_their_copies_outdate_the_caches_of_clients() {
             .unwrap();
     }));
 }
+
+fn join(layout: &mut Layout, byte: u8) {
+    let versions = Versions { oldest: 14, newest: GROWTH_LEVEL };
+    let command = Command::AddNode { node: node(byte), entry: NodeEntry { versions, ..entry(byte, "zone") } };
+    layout.apply(1_000 + layout.epoch(), &command).unwrap();
+    arrive(layout, 1_000 + layout.epoch());
+}
+
+#[test]
+fn new_nodes_take_partitions_but_leave_a_lone_shard_with_its_leader() {
+    let mut layout = with_databases();
+    (2..=3).for_each(|byte| join(&mut layout, byte));
+    let before = targets(&layout, DEFAULT);
+    assert_eq!(before[0][0], node(1));
+    for nodes in 4..=9 {
+        join(&mut layout, nodes);
+        assert_eq!(targets(&layout, DEFAULT), before, "{nodes} nodes");
+        let table = &layout.tables[&layout.table_of(DEFAULT).unwrap()];
+        let copies = table.iter().filter(|holders| holders.of(node(nodes)).is_some()).count();
+        assert!(copies.abs_diff(3 * table.len() / usize::from(nodes)) <= 1, "{copies} on {nodes} nodes");
+    }
+}
+
+#[test]
+fn new_nodes_take_their_share_of_many_unsplit_buckets() {
+    let mut layout = with_databases();
+    (2..=3).for_each(|byte| join(&mut layout, byte));
+    let buckets: Vec<_> = (1..12).map(|number| open(&mut layout, number)).chain([DEFAULT]).collect();
+    (4..=6).for_each(|byte| join(&mut layout, byte));
+    let holders: Vec<_> = buckets.iter().flat_map(|bucket| targets(&layout, *bucket)).flatten().collect();
+    for byte in 1..=6 {
+        assert_eq!(holders.iter().filter(|holder| **holder == node(byte)).count(), 6, "node {byte}");
+    }
+}

@@ -165,99 +165,111 @@ impl<'t> Transaction<'t> {
         mut attempt: Attempt,
         group: &mut Group,
     ) -> Result<Option<Committed>, Failure> {
-        let local = &self.host.local;
-        let mut fetched = Fetched::new(self.shards.len() as u8);
-        if group.has_one_client() {
-            fetched.allow_guesses();
-        }
-        // Each run must draw the same numbers, or it would never have all its records.
-        let random = u64::from_le_bytes(local.peering.own.entropy.bytes());
-        let watched: Vec<_> = group
-            .requests()
-            .flat_map(|item| item.transaction().map_or(&[][..], TransactionItem::watched).to_vec())
-            .collect();
-        let question: fn(Bytes) -> Wanted = if attempt.may_spare { group.question() } else { Wanted::Record };
-        attempt
-            .lock(
-                group.declared_names().into_iter().map(question).collect(),
-                &watched,
-                |shard, revision, found| fetched.add(shard, revision, found),
-            )
-            .await?;
-        // Another shard may have removed a key with the same deadline, and a client must see both keys or neither.
-        if local.now().since(self.began) < EXPIRY_PATIENCE
-            && attempt.judged_within().is_some_and(|times| fetched.has_deadline_in(&times))
-        {
-            return Err(Failure::Aborted);
-        }
-        let mut rounds = 0;
-        let mut short_rounds = 0;
-        let result = loop {
-            self.host.metrics.transaction_rounds.inc();
-            rounds += 1;
-            attempt.keep(fetched.bytes())?;
-            let is_in_time = local.now() < self.deadline;
-            let now_ms = attempt.now_ms();
-            let may_chase = short_rounds >= SHORT_ROUNDS_MIN && group.has_one_client() && may_wait_in_place();
-            let mut result = if may_chase { None } else { self.run_briefly(group, &fetched, now_ms, random) };
-            if result.is_none() {
-                // After a lost lock, the records may be from two states. A script could loop on those, and keep its other locks.
-                group.set_between_runs(true);
-                attempt.confirm_locks().await?;
-                if may_chase && may_wait_in_place() {
-                    let run = |fetched: &Fetched| drop(self.run_apart(group, fetched, now_ms, random));
-                    let chased = chase(attempt, self.renewal, &mut fetched, run);
-                    group.set_between_runs(true);
-                    short_rounds = 0;
-                    attempt = chased.inspect_err(|_| _ = self.renew_deadline())?;
-                } else {
-                    result = Some(self.run_apart(group, &fetched, now_ms, random));
-                }
-            }
-            if (self.is_long || rounds > USUAL_ROUNDS) && is_in_time {
-                attempt.deadline = self.renew_deadline();
-            }
-            if let Some(result) = result.filter(|_| !fetched.has_missed()) {
-                break result;
-            }
-            if local.now().since(self.began) > local.timeouts.script.max(local.timeouts.request) {
-                return Err(Failure::Final(too_long(self.first_shard(), local.timeouts.script)));
-            }
-            if rounds >= SHARED_ROUNDS_MAX && !group.has_one_client() {
-                return Err(Failure::Final(Error::unavailable(
-                    "the requests must run alone; nothing was done",
-                )));
-            }
-            group.set_between_runs(true);
-            let narrow = |wanted| if let Wanted::Record(name) = wanted { question(name) } else { wanted };
-            let wanted: Vec<Wanted> = fetched.take_missing().into_iter().map(narrow).collect();
-            short_rounds = if wanted.len() <= LINK_RECORDS_MAX { short_rounds + 1 } else { 0 };
-            attempt.lock(wanted, &[], |shard, revision, found| fetched.add(shard, revision, found)).await?;
-        };
+        let mut fetched = self.fetch_declared(&mut attempt, group).await?;
+        let (attempt, result) = self.run_in_rounds(attempt, group, &mut fetched).await?;
         match result {
             // A read may remove expired fields.
             Ok(divided) if self.mode == Mode::Shared && !divided.writes.is_empty() => {
                 self.mode = Mode::Exclusive;
                 Err(Failure::Aborted)
             }
-            Ok(mut divided) => {
-                moves::copy(&mut attempt, &mut divided, self.shards.len() as u8, || self.renew_deadline())
-                    .await?;
-                if self.before_votes.take().is_some() {
-                    tokio::task::yield_now().await;
-                }
-                let now_ms = attempt.now_ms();
-                let committed = attempt.commit(divided).await?;
-                uses::note_after_transaction(
-                    self.host,
-                    self.first_shard().id.bucket,
-                    &fetched.take_uses(),
-                    now_ms,
-                );
-                Ok(committed)
-            }
+            Ok(divided) => self.commit(attempt, divided, fetched).await,
             Err(error) => attempt.commit(Divided::default()).await.and(Err(Failure::Final(error))),
         }
+    }
+
+    /// Locks and reads the keys that the requests name or watch.
+    async fn fetch_declared(&self, attempt: &mut Attempt, group: &mut Group) -> Result<Fetched, Failure> {
+        let mut fetched = Fetched::new(self.shards.len() as u8);
+        if group.has_one_client() {
+            fetched.allow_guesses();
+        }
+        let watched: Vec<_> = group
+            .requests()
+            .flat_map(|item| item.transaction().map_or(&[][..], TransactionItem::watched).to_vec())
+            .collect();
+        let wanted = group.declared_names().into_iter().map(question_for(attempt, group)).collect();
+        attempt.lock(wanted, &watched, |shard, revision, found| fetched.add(shard, revision, found)).await?;
+        // Another shard may have removed a key with the same deadline, and a client must see both keys or neither.
+        if self.host.local.now().since(self.began) < EXPIRY_PATIENCE
+            && attempt.judged_within().is_some_and(|times| fetched.has_deadline_in(&times))
+        {
+            return Err(Failure::Aborted);
+        }
+        Ok(fetched)
+    }
+
+    /// Runs the requests and fetches what they have missed, until a run has had all its records. Returns the result of that run.
+    async fn run_in_rounds(
+        &mut self,
+        mut attempt: Attempt,
+        group: &mut Group,
+        fetched: &mut Fetched,
+    ) -> Result<(Attempt, Result<Divided, Error>), Failure> {
+        let local = &self.host.local;
+        // Each run must draw the same numbers, or it would never have all its records.
+        let random = u64::from_le_bytes(local.peering.own.entropy.bytes());
+        let mut rounds = 0;
+        let mut short_rounds = 0;
+        loop {
+            self.host.metrics.transaction_rounds.inc();
+            rounds += 1;
+            attempt.keep(fetched.bytes())?;
+            let is_in_time = local.now() < self.deadline;
+            let now_ms = attempt.now_ms();
+            let may_chase = short_rounds >= SHORT_ROUNDS_MIN && group.has_one_client() && may_wait_in_place();
+            let mut result = if may_chase { None } else { self.run_briefly(group, fetched, now_ms, random) };
+            if result.is_none() {
+                // After a lost lock, the records may be from two states. A script could loop on those, and keep its other locks.
+                group.set_between_runs(true);
+                attempt.confirm_locks().await?;
+                if may_chase && may_wait_in_place() {
+                    let run = |fetched: &Fetched| drop(self.run_apart(group, fetched, now_ms, random));
+                    let chased = chase(attempt, self.renewal, fetched, run);
+                    group.set_between_runs(true);
+                    short_rounds = 0;
+                    attempt = chased.inspect_err(|_| _ = self.renew_deadline())?;
+                } else {
+                    result = Some(self.run_apart(group, fetched, now_ms, random));
+                }
+            }
+            if (self.is_long || rounds > USUAL_ROUNDS) && is_in_time {
+                attempt.deadline = self.renew_deadline();
+            }
+            if let Some(result) = result.filter(|_| !fetched.has_missed()) {
+                return Ok((attempt, result));
+            }
+            self.check_further_round(group, rounds).map_err(Failure::Final)?;
+            let missed = fetch_missed(&mut attempt, group, fetched).await?;
+            short_rounds = if missed <= LINK_RECORDS_MAX { short_rounds + 1 } else { 0 };
+        }
+    }
+
+    fn check_further_round(&self, group: &Group, rounds: u32) -> Result<(), Error> {
+        let local = &self.host.local;
+        if local.now().since(self.began) > local.timeouts.script.max(local.timeouts.request) {
+            return Err(too_long(self.first_shard(), local.timeouts.script));
+        }
+        if rounds >= SHARED_ROUNDS_MAX && !group.has_one_client() {
+            return Err(Error::unavailable("the requests must run alone; nothing was done"));
+        }
+        Ok(())
+    }
+
+    async fn commit(
+        &mut self,
+        mut attempt: Attempt,
+        mut divided: Divided,
+        fetched: Fetched,
+    ) -> Result<Option<Committed>, Failure> {
+        moves::copy(&mut attempt, &mut divided, self.shards.len() as u8, || self.renew_deadline()).await?;
+        if self.before_votes.take().is_some() {
+            tokio::task::yield_now().await;
+        }
+        let now_ms = attempt.now_ms();
+        let committed = attempt.commit(divided).await?;
+        uses::note_after_transaction(self.host, self.first_shard().id.bucket, &fetched.take_uses(), now_ms);
+        Ok(committed)
     }
 
     async fn recall(&mut self, mut attempt: Attempt, name: &Bytes) -> Result<Option<Committed>, Failure> {
@@ -416,4 +428,24 @@ impl<'t> Transaction<'t> {
         })?;
         if fetched.has_missed() || fetched.is_chasing() { Ok(Divided::default()) } else { proposal.divide() }
     }
+}
+
+/// The question for each record that a group needs.
+fn question_for(attempt: &Attempt, group: &mut Group) -> fn(Bytes) -> Wanted {
+    if attempt.may_spare { group.question() } else { Wanted::Record }
+}
+
+/// Locks and reads what the last run has missed. Returns the number of questions.
+async fn fetch_missed(
+    attempt: &mut Attempt,
+    group: &mut Group,
+    fetched: &mut Fetched,
+) -> Result<usize, Failure> {
+    group.set_between_runs(true);
+    let question = question_for(attempt, group);
+    let narrow = |wanted| if let Wanted::Record(name) = wanted { question(name) } else { wanted };
+    let wanted: Vec<Wanted> = fetched.take_missing().into_iter().map(narrow).collect();
+    let count = wanted.len();
+    attempt.lock(wanted, &[], |shard, revision, found| fetched.add(shard, revision, found)).await?;
+    Ok(count)
 }

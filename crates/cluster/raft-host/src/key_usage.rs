@@ -3,12 +3,13 @@
 //! A command, script, transaction or pipeline *straddles* if it has keys in both halves. After the split it would be a transaction across
 //! shards. Job queues work in bursts, so the samples count for hours.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Moment, Together, record_name};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A sample loses half of its weight in this time.
 const HALF_LIFE: Duration = Duration::from_secs(6 * 3_600);
@@ -32,6 +33,8 @@ pub(crate) struct UsageHistory {
     began: Option<Moment>,
     /// The time to which the weights have decayed.
     weighed_at: Moment,
+    /// The weight of all requests that could have become examples.
+    candidates: f64,
     usage: SampledUsage,
 }
 
@@ -43,8 +46,8 @@ pub(crate) struct SampledUsage {
     /// The weights of all sampled commands, and of those that straddle.
     commands: f64,
     straddling: f64,
-    /// The keys of some requests of straddling jobs, the oldest first.
-    examples: VecDeque<Vec<Bytes>>,
+    /// The keys of some requests of straddling jobs.
+    examples: Vec<Vec<Bytes>>,
 }
 
 impl UsageHistory {
@@ -66,10 +69,21 @@ impl UsageHistory {
             |name: &Bytes| record_name::key_of(name).iter().take(EXAMPLE_BYTES_MAX).copied().collect();
         let keys: BTreeSet<Bytes> = requests.iter().flatten().take(EXAMPLE_KEYS_MAX).map(short_key).collect();
         if !keys.is_empty() {
-            if self.usage.examples.len() == EXAMPLES_MAX {
-                self.usage.examples.pop_front();
-            }
-            self.usage.examples.push_back(keys.into_iter().collect());
+            self.add_example(keys.into_iter().collect());
+        }
+    }
+
+    /// Reservoir sampling. The latest requests alone would hide a queue that rests just now, and each further rule costs a conversion.
+    fn add_example(&mut self, keys: Vec<Bytes>) {
+        self.candidates += 1.0;
+        let examples = &mut self.usage.examples;
+        if examples.len() < EXAMPLES_MAX {
+            return examples.push(keys);
+        }
+        let place =
+            xxh3_64(&self.usage.samples.to_le_bytes()) % (self.candidates as u64).max(EXAMPLES_MAX as u64);
+        if let Some(example) = examples.get_mut(place as usize) {
+            *example = keys;
         }
     }
 
@@ -84,6 +98,7 @@ impl UsageHistory {
     fn decay(&mut self, now: Moment) {
         let factor = 0.5_f64.powf(now.since(self.weighed_at).div_duration_f64(HALF_LIFE));
         self.weighed_at = now;
+        self.candidates *= factor;
         self.usage.commands *= factor;
         self.usage.straddling *= factor;
     }
@@ -190,6 +205,12 @@ mod tests {
         let sidekiq = ["queues queue:default", "queues queue:low", "stat:done queue:low a|b"];
         assert_eq!(suggestion(&sidekiq, "").as_deref(), Some(r"a\|b|queue:|queues|stat:"));
         assert_eq!(suggestion(&["user:1 user:2", "user:3 user:4"], ""), None);
+    }
+
+    #[test]
+    fn suggestion_covers_queues_that_work_in_turns() {
+        let jobs = [["bull:mail:wait bull:mail:id"; 500], ["queues queue:low"; 500]].concat();
+        assert_eq!(suggestion(&jobs, "").as_deref(), Some("queue:|queues,bull:*:"));
     }
 
     #[test]

@@ -11,6 +11,8 @@ mod aborts;
 mod accounts;
 mod clients;
 pub mod degraded;
+#[cfg(test)]
+mod entry_times;
 pub mod growth;
 #[cfg(test)]
 mod latency;

@@ -129,10 +129,7 @@ impl LogFollower {
         files: Files<'_>,
         end_ms: u64,
     ) -> Result<(), Error> {
-        // Only transactions across shards give an entry another time than that of its clock.
-        if self.shard.of > 1 {
-            session.ask::<()>(&Step::PassTime(self.shard.bucket, self.shard.number, end_ms))?;
-        }
+        session.ask::<()>(&Step::PassTime(self.shard.bucket, self.shard.number, end_ms))?;
         self.end_ms = end_ms;
         self.catch_up(session, files, u64::MAX)?;
         self.log.until_ms = end_ms;

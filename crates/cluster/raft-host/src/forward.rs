@@ -64,7 +64,7 @@ fn forward_all(host: &ShardHost, shards: &[Arc<Shard>]) {
         }
         let Some((leader, numbers, message)) = take_jobs(shard, &view) else { continue };
         bytes += message.bytes();
-        let envelope = outbox.push(&host.local, leader.node, shard.id, &message);
+        let envelope = outbox.push(host, leader.node, shard.id, &message);
         if !posted.iter().any(|earlier: &Posted<'_>| earlier.envelope == envelope) {
             host.metrics.job_messages.inc();
         }

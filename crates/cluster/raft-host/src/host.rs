@@ -14,6 +14,7 @@ use crate::lead_observer::ObserveLead;
 use crate::message::{Body, ShardId, encode};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
+use crate::seen_time::SeenTime;
 use crate::sizes::ShardSizes;
 use crate::wake_ups::WakeUps;
 
@@ -31,6 +32,7 @@ pub(crate) struct ShardHost {
     pub(crate) next_job: AtomicU64,
     pub(crate) wake_ups: WakeUps,
     pub(crate) sizes: ShardSizes,
+    pub(crate) seen_time: SeenTime,
     pub(crate) is_stopping: AtomicBool,
 }
 
@@ -42,7 +44,7 @@ impl ShardHost {
     /// Queues a message that has no answer. Returns `false` if it will never leave.
     pub(crate) fn send(&self, to: NodeId, shard: ShardId, body: &Body) -> bool {
         let mut outbox = Outbox::new(&self.local.routing.load());
-        outbox.push(&self.local, to, shard, body);
+        outbox.push(self, to, shard, body);
         outbox.send(&self.local).is_empty()
     }
 

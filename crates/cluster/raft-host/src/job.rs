@@ -171,7 +171,9 @@ impl Task {
 
     /// Whether it may run while a reader of the log holds writes back. Locked keys would otherwise stop reads too.
     pub(crate) fn passes(&self, throttle: Throttle) -> bool {
-        let Self::Step { step, .. } = self else { return self.is_read() };
+        let Self::Step { step, .. } = self else {
+            return self.is_read() || matches!(self, Self::Admin { task: AdminTask::PassTime(_), .. });
+        };
         match step.action {
             Action::Lock { mode, is_first, .. } => mode == Mode::Shared || !is_first,
             Action::End { .. } | Action::Inquire | Action::Validate => true,
@@ -299,12 +301,7 @@ impl<'s> Answers<'s> {
     /// Moves the outcomes for peers into an outbox.
     pub(crate) fn post(&mut self, outbox: &mut Outbox) {
         while let Some(PeerOutcomes { to: (node, term), outcomes, .. }) = self.for_peers.pop() {
-            outbox.push(
-                &self.host.local,
-                node,
-                self.shard,
-                &Body::Ran { term, commit: self.commit, outcomes },
-            );
+            outbox.push(self.host, node, self.shard, &Body::Ran { term, commit: self.commit, outcomes });
         }
     }
 

@@ -32,6 +32,7 @@ mod reachability;
 mod ready;
 mod receive;
 mod replica;
+mod seen_time;
 mod shard;
 mod shards;
 mod sizes;

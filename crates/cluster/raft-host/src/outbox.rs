@@ -8,6 +8,7 @@ use slipring_replica::View;
 use slipring_requests::{LocalNode, send_past_queue};
 use slipring_wire::{Message, Packer, Request};
 
+use crate::host::ShardHost;
 use crate::message::{Body, ShardId, encode};
 
 /// The protocol version from which members read several messages about shards in one.
@@ -47,17 +48,19 @@ impl Outbox {
     }
 
     /// Adds a message that has no answer. Messages of equal urgency keep their order.
-    pub(crate) fn push(&mut self, local: &LocalNode, to: NodeId, shard: ShardId, body: &Body) -> EnvelopeId {
+    pub(crate) fn push(&mut self, host: &ShardHost, to: NodeId, shard: ShardId, body: &Body) -> EnvelopeId {
         // Planted bug: votes and heartbeats wait behind the entries on a connection.
         let is_urgent = body.is_urgent() && !planted("HeartbeatsBehindData");
         let has_outcomes = matches!(body, Body::Ran { .. });
-        let message = (shard, body, self.epoch);
+        let seen_ms =
+            if has_outcomes || matches!(body, Body::Run { .. }) { host.seen_time.get_ms() } else { 0 };
+        let message = (shard, body, self.epoch, seen_ms);
         let bytes = body.bytes();
         let last = self.envelopes.iter().rposition(|last| last.to == to && last.is_urgent == is_urgent);
         let open =
             last.filter(|at| bytes < LARGE_BYTES && self.envelopes.get(*at).is_some_and(Envelope::has_room));
         let at = open.unwrap_or_else(|| {
-            let may_share = bytes < LARGE_BYTES && self.may_share && local.peering.is_reachable(to);
+            let may_share = bytes < LARGE_BYTES && self.may_share && host.local.peering.is_reachable(to);
             let content = if may_share {
                 Content::Shared { messages: Packer::with_room_for(4 + bytes / 32), count: 0 }
             } else {

@@ -193,7 +193,7 @@ impl<'s> ReplicaContext<'s> {
     /// Sends a message at the end of the tick. It may get lost.
     fn send(&self, to: NodeId, body: &Body) {
         match self.tick.outbox {
-            Some(outbox) => _ = outbox.borrow_mut().push(self.local, to, self.shard.id, body),
+            Some(outbox) => _ = outbox.borrow_mut().push(&self.shard.host, to, self.shard.id, body),
             None => _ = self.shard.host.send(to, self.shard.id, body),
         }
     }

@@ -34,6 +34,7 @@ use crate::metrics::Metrics;
 use crate::node_heartbeats::{self};
 use crate::queues::Event;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
+use crate::seen_time::SeenTime;
 use crate::shard::{BucketShards, ReadyLists, Report, Shard};
 use crate::sizes::ShardSizes;
 use crate::store::Store;
@@ -80,6 +81,7 @@ impl Shards {
             next_job: AtomicU64::new(local.peering.own.incarnation << 40),
             wake_ups: WakeUps::default(),
             sizes: ShardSizes::default(),
+            seen_time: SeenTime::default(),
             is_stopping: AtomicBool::new(false),
             requests: OnceLock::new(),
             observe_lead: OnceLock::new(),
@@ -229,7 +231,9 @@ impl Shards {
         let Ok(((shard, body), rest)) = postcard::take_from_bytes::<(ShardId, Body)>(message) else {
             return self.note_invalid(from);
         };
-        let epoch = postcard::from_bytes(rest).unwrap_or(0);
+        // A question has neither of these, and a message of the last release has no time.
+        let (epoch, rest) = postcard::take_from_bytes(rest).unwrap_or((0, &[]));
+        self.host.seen_time.note(&self.host.local, postcard::from_bytes(rest).unwrap_or(0));
         let buckets = self.buckets.load();
         let find = |id: ShardId| match buckets.get(&id.bucket)?.get(usize::from(id.number)) {
             Some(shard) if shard.id == id => Some(Cow::Borrowed(shard)),

@@ -3,7 +3,7 @@
 //! A transaction spans shards, and a message leaves its outbox for a queue in another bucket. Logs with different ends would tear the
 //! first, and lose or repeat the second.
 //!
-//! Invariant: the saved logs of a bucket without a gap end at one time.
+//! Invariant: the saved logs of a bucket without a gap end at one time. Only a warning excuses a difference between buckets.
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +17,6 @@ use crate::follow::LogFollower;
 
 /// While a shard is read, the saved logs of the earlier ones are extended at this interval, before their shards drop entries.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(20);
-/// Times have whole milliseconds. After this delay, no entry gets the time at which the logs end.
-const END_DELAY: Duration = Duration::from_millis(2);
 
 /// The shards that hold their logs for a backup.
 pub(super) struct Followed {
@@ -48,13 +46,22 @@ impl Taking<'_> {
             return Ok(read);
         }
         for attempt in 1..=SHARD_ATTEMPTS {
-            let end_ms = self.session.catalogue()?.now_ms;
-            std::thread::sleep(END_DELAY);
+            // The clock of a shard may be ahead, and no saved entry can be taken back.
+            let end_ms = self.session.catalogue()?.now_ms.max(self.saved_until_ms(buckets));
             let mut has_all_ended = true;
             let ended = self.for_each_bucket(buckets, &mut |taking, first| {
                 let has_ended = taking.update(first, Some(end_ms))?;
                 has_all_ended &= has_ended;
                 if has_ended || attempt < SHARD_ATTEMPTS {
+                    return Ok(());
+                }
+                // One shard is whole at any moment, and has no outbox. So an owner is better off with it than without.
+                let saved = taking.bucket(first);
+                if saved.parts.len() == 1 && saved.policy.service == "kv" {
+                    let name = saved.name.to_string();
+                    taking.progress.warn(&format!(
+                        "the log of the bucket {name} outruns the backup, so it is saved at a later moment than the others"
+                    ));
                     return Ok(());
                 }
                 Err(Error::Refused(
@@ -68,13 +75,20 @@ impl Taking<'_> {
         Ok(Saved::All)
     }
 
+    /// The latest end of a saved log.
+    fn saved_until_ms(&mut self, buckets: &[BucketId]) -> u64 {
+        let mut until_ms = 0;
+        for bucket in buckets {
+            let Some(first) = self.first_part(*bucket) else { continue };
+            let logs = self.bucket(first).parts.iter().flat_map(|part| &part.log);
+            until_ms = logs.map(|log| log.until_ms).fold(until_ms, u64::max);
+        }
+        until_ms
+    }
+
     /// Extends the saved logs of a bucket, perhaps only up to a time. Returns `false` if it had to read the records of a shard instead.
     fn update(&mut self, first: At, end_ms: Option<u64>) -> Result<bool, Error> {
-        let parts = &self.bucket(first).parts;
-        let count = parts.len() as u8;
-        // The clock of a shard may be ahead, and no saved entry can be taken back.
-        let saved_ms = parts.iter().flat_map(|part| &part.log).map(|log| log.until_ms).max().unwrap_or(0);
-        let end_ms = end_ms.map(|end_ms| end_ms.max(saved_ms));
+        let count = self.bucket(first).parts.len() as u8;
         let mut is_extended = true;
         for at in (0..count).map(|shard| At { shard, ..first }) {
             let shard = self.shard_name(at);

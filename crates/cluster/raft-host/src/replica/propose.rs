@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Moment, planted};
+use slipring_model::{Moment, Room, planted};
 use slipring_raft::{EntryId, Notes, Totals};
 use slipring_replica::Proposed;
 use slipring_tasks::warn_limited;
@@ -70,8 +70,7 @@ impl Leader {
         // Chores.
         let before = self.chores.run(ctx, log, &mut proposal, &mut self.ledger, is_upkeep_due);
         let has_upkeep = proposal.revision() > before.revision;
-        let least_ms =
-            if ctx.shard.id.of == 1 { 0 } else { least_time_ms(&jobs).max(self.ledger.finished_ms()) };
+        let least_ms = least_time_ms(&jobs).max(self.ledger.finished_ms());
         let time_ms = entry_time_ms(ctx, now_ms, before.time_ms, least_ms);
         self.ledger.remove_finished(&mut proposal);
         self.chores.enforce_limit(
@@ -110,9 +109,8 @@ impl Leader {
         self.close(ctx, &mut proposed);
 
         // Append.
-        let passes_time = |job: &Job| matches!(job.task, Task::Admin { task: AdminTask::PassTime(at_ms), .. } if at_ms >= before.time_ms);
-        let must_log_time =
-            self.time.must_log_lag(ctx, now_ms) || least_ms > 0 && sorted.done.iter().any(passes_time);
+        let must_log_time = self.time.must_log_lag(ctx, now_ms)
+            || least_ms > 0 && passes_time(ctx, &sorted.done, before.time_ms, time_ms);
         if proposed.changes.is_empty() && !must_log_time {
             // Planted bug: a leader answers a request that has read an entry in flight, before that entry is committed.
             let has_seen = proposed.has_seen_in_flight && !planted("ReplyBeforeCommit");
@@ -180,6 +178,7 @@ impl Leader {
     ) -> EntryId {
         ctx.shard.host.metrics.entries.inc();
         ctx.shard.host.metrics.entry_bytes.inc_by((changes.len() + notes.receipts.bytes()) as u64);
+        ctx.shard.host.seen_time.note(ctx.local, totals.time_ms);
         let id = log.raft.propose(totals, (changes, notes), log.effects);
         assert_eq!(id.term, self.term, "a leader appends only in its own term");
         self.in_flight.push(id, began, sequel);
@@ -197,6 +196,17 @@ fn allow_for_large_entry(ctx: &ReplicaContext<'_>, proposed: &Proposed, done: &m
     for job in done {
         job.postpone(ctx.local, job.deadline.after(extension));
     }
+}
+
+/// Keeps the promise of a `PassTime` among these jobs. Returns whether that needs an entry at `time_ms`, after one at `last_ms`.
+fn passes_time(ctx: &ReplicaContext<'_>, done: &[Job], last_ms: u64, time_ms: u64) -> bool {
+    let is_due = |job: &Job| matches!(job.task, Task::Admin { task: AdminTask::PassTime(at_ms), .. } if at_ms >= last_ms);
+    if !done.iter().any(is_due) {
+        return false;
+    }
+    ctx.shard.host.seen_time.note(ctx.local, time_ms);
+    // The entry binds later leaders too. Only transactions are worth a backup that fails on a full disk.
+    ctx.shard.id.of > 1 || ctx.disk().room(0) == Room::Ample && ctx.room_of_others() == Room::Ample
 }
 
 /// The least time that the entry of these jobs needs.

@@ -1,7 +1,7 @@
 //! Connects the clock of a shard with the agreed time, the proposals and the log.
 //!
-//! The time of an entry is that of the clock, unless a transaction across shards needs a later one. The entry then notes its lead, so
-//! that no TTL ends early.
+//! The time of an entry is that of the clock, unless a transaction or the [seen time](crate::seen_time) needs a later one. The entry
+//! then notes its lead, so that no TTL ends early.
 //!
 //! Invariant: an entry with a lease carries the lag of the clock that has granted it, so every later leader knows that lag.
 
@@ -15,10 +15,8 @@ use slipring_service::Context;
 
 use super::{Replica, ReplicaContext};
 use crate::clock::ShardClock;
+use crate::seen_time::LEAD_MS_MAX;
 
-/// The time of a shard waits for its clock if the log is ahead by less than so many milliseconds. With a larger lead, most
-/// clocks were wrong.
-const LEAD_MS_MAX: u64 = 10_000;
 /// An idle shard repeats its lag at this interval, for replicas whose log has begun again.
 const LAG_INTERVAL_MS: u64 = 1_000;
 
@@ -42,6 +40,7 @@ impl Replica {
     /// Continues the time of the last leader.
     pub(super) fn resume_time(&mut self, ctx: &ReplicaContext<'_>) -> LeaderTime {
         let time_ms = self.raft.log().totals().time_ms;
+        ctx.shard.host.seen_time.note(ctx.local, time_ms);
         let heard = self.heard_time.filter(|heard| heard.time_ms == time_ms);
         let at = heard.map_or_else(|| ctx.local.now(), |heard| heard.at);
         let ClockNote { lag, lead_ms } = self.logged_clock(ctx).unwrap_or_default();
@@ -127,13 +126,14 @@ impl LeaderTime {
     }
 }
 
-/// The time of the entry that follows one at `last_ms`, and whose transactions need `least_ms`: a hybrid logical clock.
+/// The time of the entry that follows one at `last_ms`, and whose jobs need `least_ms`: a hybrid logical clock.
 #[inline]
 pub(super) fn entry_time_ms(ctx: &ReplicaContext<'_>, now_ms: u64, last_ms: u64, least_ms: u64) -> u64 {
-    if ctx.shard.id.of == 1 || last_ms.max(least_ms) <= now_ms {
+    let needed = [last_ms, least_ms, ctx.shard.host.seen_time.get_ms()];
+    if needed.iter().all(|time_ms| *time_ms <= now_ms) {
         return now_ms;
     }
     // A time that is far ahead comes from a wrong clock, and must not spread to all shards.
     let limit_ms = now_ms.max(ctx.local.peering.time.agreed_ms()) + LEAD_MS_MAX;
-    [last_ms, least_ms].into_iter().filter(|time_ms| *time_ms < limit_ms).fold(now_ms, u64::max)
+    needed.into_iter().filter(|time_ms| *time_ms < limit_ms).fold(now_ms, u64::max)
 }

@@ -48,6 +48,7 @@ impl Shards {
                 }
             });
             sleep_tick.finish();
+            self.host.seen_time.forget_if_wrong(local);
             let view = local.view();
             for (bucket, all) in self.buckets.load().iter() {
                 if all.len() > 1 || view.layout.split_stage(*bucket).is_some() {

@@ -262,7 +262,8 @@ impl Membership {
     /// The meta store cannot be read or written, or the identity in it is damaged.
     pub fn admitted_to(meta: &MetaStore) -> Result<Option<Layout>, StartError> {
         let layout = meta.get(ADMISSION)?;
-        layout.map(|json| serde_json::from_slice(&json).map_err(|_| StartError::DamagedIdentity)).transpose()
+        let layout = layout.map(|json| slipring_layout_group::layout_from_json(&json));
+        layout.transpose().map_err(|_| StartError::DamagedIdentity)
     }
 
     /// Stores this membership in place of the former one, together with another entry.

@@ -5,6 +5,7 @@
 
 pub mod engine;
 mod group;
+mod json;
 mod machine;
 mod members;
 mod propose;
@@ -12,5 +13,6 @@ mod recover;
 
 pub use crate::engine::{AnswerError, Ballot, Courier, CourierError, EntryId, Error, GroupStatus, Settings};
 pub use group::LayoutGroup;
+pub use json::layout_from_json;
 pub use propose::{PROPOSAL_PATIENCE, ProposeError};
 pub use recover::Remains;

@@ -52,7 +52,6 @@ pub(crate) enum Call<M: Machine> {
     Snapshot {
         vote: Vote,
         meta: SnapshotMeta,
-        #[serde(with = "document")]
         document: Option<M::Snapshot>,
     },
     Transfer(TransferLeaderRequest<Types<M>>),
@@ -108,31 +107,5 @@ impl<M: Machine> From<AppendResult<Types<M>>> for Appended {
             Err(AppendError::Conflict { .. }) => Self::Conflict,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
-    }
-}
-
-/// Snapshots in messages: in JSON they are texts that hold JSON, in MessagePack plain values.
-mod document {
-    use serde::de::{DeserializeOwned, Error as _};
-    use serde::ser::Error as _;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(super) fn serialize<T: Serialize, S: Serializer>(
-        value: &T,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        if !serializer.is_human_readable() {
-            return value.serialize(serializer);
-        }
-        serializer.serialize_str(&serde_json::to_string(value).map_err(S::Error::custom)?)
-    }
-
-    pub(super) fn deserialize<'de, T: DeserializeOwned, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<T, D::Error> {
-        if !deserializer.is_human_readable() {
-            return T::deserialize(deserializer);
-        }
-        serde_json::from_str(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use slipring_model::planted;
 use slipring_tasks::block_in_place;
 
-use crate::engine::encoding::{decode, encode};
+use crate::engine::encoding::{decode_record, encode};
 use crate::engine::machine::Machine;
 use crate::engine::types::{Entry, LogId, Types, Vote};
 
@@ -67,7 +67,9 @@ impl Store {
             table => table.map_err(io::Error::other)?,
         };
         let stored = table.get(name).map_err(io::Error::other)?;
-        stored.map(|bytes| decode(bytes.value()).map_err(|error| self.damaged(name, &error))).transpose()
+        stored
+            .map(|bytes| decode_record(bytes.value()).map_err(|error| self.damaged(name, &error)))
+            .transpose()
     }
 
     /// Writes a record; it is on disk when this returns.
@@ -139,7 +141,7 @@ impl Store {
             .map(|entry| {
                 let (index, bytes) = entry.map_err(io::Error::other)?;
                 let damaged = |error: String| self.damaged(&format!("entry {}", index.value()), &error);
-                decode(bytes.value()).map_err(damaged)
+                decode_record(bytes.value()).map_err(damaged)
             })
             .collect()
     }
@@ -151,8 +153,9 @@ impl Store {
             table => table.map_err(io::Error::other)?,
         };
         let last = table.last().map_err(io::Error::other)?;
-        let read =
-            |bytes: &[u8]| decode::<Entry<M>>(bytes).map_err(|error| self.damaged("last entry", &error));
+        let read = |bytes: &[u8]| {
+            decode_record::<Entry<M>>(bytes).map_err(|error| self.damaged("last entry", &error))
+        };
         last.map(|(_, bytes)| read(bytes.value()).map(|entry| entry.log_id())).transpose()
     }
 

@@ -15,6 +15,9 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The longest wait for processes that are not quiet.
 const QUIET_PATIENCE: Duration = Duration::from_secs(30);
+/// Three idle nodes use less than this share of a CPU. Paced background work uses more, at least over this interval.
+const IDLE_SHARE: f64 = 0.06;
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The unit of the times in `/proc/PID/stat`.
 const TICK_NS: u64 = 10_000_000;
 /// The places of `utime` and `cutime` in that file, after the name of the process.
@@ -94,6 +97,14 @@ impl Processes {
             }
         }
         Ok(())
+    }
+
+    /// Whether the processes do no background work for some seconds.
+    pub(crate) fn are_idle(&self) -> Result<bool> {
+        let before = Times::of(self.ids())?;
+        std::thread::sleep(IDLE_INTERVAL);
+        let share = IDLE_SHARE * self.0.len().div_ceil(3) as f64;
+        Ok(Times::of(self.ids())?.since(&before) < share * IDLE_INTERVAL.as_secs_f64())
     }
 
     /// The memory in use.

@@ -122,11 +122,21 @@ fn under_jobs<T>(server: &Server, size: Size, work: impl FnOnce() -> Result<T>) 
     while_repeating(Duration::from_secs(1), both, work)
 }
 
+/// A program may have the address of any of the first nodes, and only one of them leads its shard. So each gets a turn.
 fn add_jobs(figures: &mut Figures, step: &str, server: &Server, size: Size) -> Result<()> {
-    settle(server)?;
+    // A node takes minutes to remove and compact the gigabytes that have moved away.
+    let began = Instant::now();
+    wait_until_over(|| server.processes.are_idle())?;
+    figures.add(format!("{step}: until the nodes are idle, s"), began.elapsed().as_secs_f64());
     for framework in [Framework::BullMq, Framework::Sidekiq] {
-        let cpu = framework.measure(server, size)?.get(CPU).context("a load has a cost")?;
-        figures.add(format!("{step}: {framework:?}, {CPU}"), cpu);
+        let mut sum = 0.0;
+        for (number, node) in (1..).zip(server.nodes.iter().take(server.setup.nodes)) {
+            let turn = framework.measure_through(server, node.redis.port(), size)?;
+            let cpu = turn.get(CPU).context("a load has a cost")?;
+            figures.add(format!("{step}: {framework:?} through node {number}, {CPU}"), cpu);
+            sum += cpu;
+        }
+        figures.add(format!("{step}: {framework:?}, mean {CPU}"), sum / server.setup.nodes as f64);
     }
     figures.add(format!("{step}: nodes with data"), nodes_with_data(server)? as f64);
     Ok(())

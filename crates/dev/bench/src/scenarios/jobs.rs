@@ -22,7 +22,12 @@ pub(crate) enum Framework {
 impl Framework {
     /// The cost of a job.
     pub(crate) fn measure(self, server: &Server, size: Size) -> Result<Figures> {
-        let program = self.program(server.endpoint.first()?.port(), size.time)?;
+        self.measure_through(server, server.endpoint.first()?.port(), size)
+    }
+
+    /// The same through any port.
+    pub(crate) fn measure_through(self, server: &Server, port: u16, size: Size) -> Result<Figures> {
+        let program = self.program(port, size.time)?;
         cost(server, || finish(program))
     }
 

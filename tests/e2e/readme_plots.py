@@ -1,4 +1,4 @@
-"""Draws the plots of the README from the tables on the page of benchmarks. It needs matplotlib.
+"""Draws the plot of the README from a table on the page of benchmarks. It needs matplotlib.
 
 python3 tests/e2e/readme_plots.py
 """
@@ -50,15 +50,5 @@ def zones():
     draw("zones.svg", title, labels, series, (20, "one round trip"))
 
 
-def growth():
-    rows = table("nine nodes / three")
-    commands = ["SET", "GET"]
-    clients = {"cluster clients": "Slipring, cluster clients", "plain clients": "Slipring, plain clients"}
-    series = {legend: [round(100 * float(rows[row][one])) for one in commands] for legend, row in clients.items()}
-    title = "CPU of the busiest node: nine nodes, in % of three"
-    draw("growth.svg", title, commands, series, (100 / 3, "ideal"))
-
-
 if __name__ == "__main__":
     zones()
-    growth()

@@ -137,11 +137,17 @@ class Relabelled(Service):
                 stored_keys.change_key(keys, key, label)
 
     def fill(self):
+        self.create_and_convert()
+        self.relabel()
+
+    def create_and_convert(self):
         for name, preset in self.PRESETS.items():
             self.create(name, preset)
         self.convert("to-strong", "strong")
         self.convert("to-quorum", "durable")
         self.convert("resharded", "strong", "--set", "shards=2")
+
+    def relabel(self):
         self.rename("reused", "renamed")
         self.create("reused", "durable", number=100)
         self.swap("left", "right")

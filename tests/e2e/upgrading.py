@@ -22,6 +22,7 @@ from backups import backup
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
 from purging import described
 from releases import Data
+from stored_services import Relabelled
 from test_backup_moments import quiet_moment, wait_until_covered
 from test_history import History
 
@@ -355,6 +356,8 @@ def test_held_upgrade_is_taken_back_with_every_kind_of_data(tmp_path):
         first = cluster.nodes[0]
         with light_load(cluster) as history:
             data.unmodelled = {*history.keys, "total"}
+            # A conversion waits for the end of an upgrade, so the last release converts these buckets.
+            Relabelled(first, data.expected).create_and_convert()
             for node in cluster.nodes:
                 restart_with(BINARY, node, HOLD)
                 assert_held(cluster)
@@ -367,7 +370,8 @@ def test_held_upgrade_is_taken_back_with_every_kind_of_data(tmp_path):
             assert_held(cluster)
 
             backup("schedule", scheduled, "--every", "1h", node=first)
-            data.fill(first, omitted=NEW_SERVICES)
+            data.fill(first, omitted=(*NEW_SERVICES, Relabelled))
+            Relabelled(first, data.expected).relabel()
             data.check(joined)
             backup("create", manual, node=first)
             check_restored_by_last_release(data, manual)

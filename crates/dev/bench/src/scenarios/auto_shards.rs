@@ -124,7 +124,7 @@ fn under_jobs<T>(server: &Server, size: Size, work: impl FnOnce() -> Result<T>) 
 
 /// A program may have the address of any of the first nodes, and only one of them leads its shard. So each gets a turn.
 fn add_jobs(figures: &mut Figures, step: &str, server: &Server, size: Size) -> Result<()> {
-    // A node takes minutes to remove and compact the gigabytes that have moved away.
+    // The removal of data that has moved away must not count as the cost of jobs.
     let began = Instant::now();
     wait_until_over(|| server.processes.are_idle())?;
     figures.add(format!("{step}: until the nodes are idle, s"), began.elapsed().as_secs_f64());

@@ -840,7 +840,7 @@ def test_death_of_the_clients_node_leaves_no_lock_and_no_half_transaction(fresh)
 def test_space_of_a_trim_returns_although_a_transaction_follows_it(cluster, command):
     name = f"trimmed-{command.lower()}"
     wire = create(cluster, name)()
-    # These keys keep the patrol from finding the pages by chance.
+    # These keys keep the GC scan from finding the pages by chance.
     assert wire.ask("MSET", *pairs([f"other:{number}" for number in range(10_000)], 1)) == OK
     for _ in range(12):
         wire.ask("RPUSH", A, *[bytes(500)] * 2000)

@@ -125,7 +125,7 @@ impl Job {
     /// Restarts the time of a job after a pause of this node, if it cannot replace a newer write.
     ///
     /// On the only node of a cluster, every newer write waits behind this one.
-    pub(crate) fn excuse_pause(&mut self, local: &LocalNode, now: Moment) {
+    pub(crate) fn extend_after_pause(&mut self, local: &LocalNode, now: Moment) {
         let stalls = &local.peering.stalls;
         if stalls.is_waking(now) && (stalls.is_only_node() || self.task.is_read()) {
             self.deadline = self.deadline.max(now.after(local.timeouts.request));

@@ -53,7 +53,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use slipring_model::bucket::ReadMode;
 use slipring_model::{Error, Moment, NodeId, PartitionId, Position, Room};
-use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
+use slipring_raft::{DesiredVoters, Effect, Entry, Envelope, Health, Input, Message, Raft};
 use slipring_replica::{BucketView, ShardState, ShardTable, View};
 use slipring_requests::LocalNode;
 use slipring_ring::NodeState;
@@ -313,7 +313,7 @@ impl Replica {
         }
         let has_new_layout = self.epoch != ctx.view.epoch();
         if has_new_layout {
-            self.aim(ctx);
+            self.configure_voters(ctx);
         }
         // A promise must count from after the arrival of its request. The only voter gives and needs none.
         if !events.is_empty() || !self.raft.is_only_voter() {
@@ -446,7 +446,7 @@ impl Replica {
         }
     }
 
-    fn aim(&mut self, ctx: &ReplicaContext<'_>) {
+    fn configure_voters(&mut self, ctx: &ReplicaContext<'_>) {
         let (layout, id) = (&ctx.view.layout, ctx.shard.id);
         let Some(holders) = id.holders(layout) else { return };
         self.epoch = layout.epoch();
@@ -462,13 +462,13 @@ impl Replica {
         let removed = voters.members.iter().map(|member| member.node).filter(is_removed);
         let lost = layout.nodes().iter().filter(|(_, entry)| entry.role.state == NodeState::Lost);
         let lost = lost.map(|(node, _)| *node).chain(removed).collect();
-        let aim = Aim {
+        let desired = DesiredVoters {
             target: self.target.clone(),
             epoch: holders.since,
             is_moving: holders.next.is_some(),
             lost,
         };
-        self.input(Input::Aimed(aim));
+        self.input(Input::Configured(desired));
         self.examine(ctx);
     }
 

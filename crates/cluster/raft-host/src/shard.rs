@@ -326,7 +326,7 @@ impl Shard {
         // After a pause, the answers of the disk and of the leader are about to arrive.
         if queues.end.is_none() && local.peering.stalls.is_waking(now) {
             for job in queues.jobs_mut() {
-                job.excuse_pause(local, now);
+                job.extend_after_pause(local, now);
             }
             return;
         }

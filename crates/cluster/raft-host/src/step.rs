@@ -38,7 +38,7 @@ pub(crate) enum Action {
     End { commits: bool },
     /// Asks the anchor for the decision. A transaction without one is aborted.
     Inquire,
-    /// Stores pages of a new object, to which no key refers before the commit. If the transaction aborts, the patrol removes them.
+    /// Stores pages of a new object, to which no key refers before the commit. If the transaction aborts, the GC scan removes them.
     Stage(ShardWrites),
 }
 

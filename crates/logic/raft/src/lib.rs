@@ -14,5 +14,5 @@ mod voters;
 pub use log::{Base, Body, Entry, EntryId, Log, Totals};
 pub use message::{Envelope, Health, Message};
 pub use notes::{ClockNote, Control, JobId, Lag, NewReceipts, Notes, Receipts};
-pub use raft::{Aim, Effect, Input, NODE_HEARTBEAT_TICKS, PolledLog, Raft, Sleep, Vote};
+pub use raft::{DesiredVoters, Effect, Input, NODE_HEARTBEAT_TICKS, PolledLog, Raft, Sleep, Vote};
 pub use voters::{Member, Voters};

@@ -53,7 +53,7 @@ pub struct Vote {
 
 /// The wishes of the layout for a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Aim {
+pub struct DesiredVoters {
     /// The nodes that should vote. The first one should lead.
     pub target: Vec<NodeId>,
     /// The epoch since which this is so.
@@ -81,7 +81,7 @@ pub enum Input {
     /// The sync that [`Raft::begin_sync`] has asked for is complete.
     Synced,
     /// The layout has changed.
-    Aimed(Aim),
+    Configured(DesiredVoters),
     /// The health of this replica has changed.
     Examined(Health),
     /// This node may not take part for now.
@@ -149,12 +149,12 @@ pub struct Raft {
     timer: u32,
     timing: Timing,
     /// For so many ticks, the silence of other replicas does not count.
-    excused_ticks: u32,
+    grace_ticks: u32,
     /// Whether the log begins at its base because an earlier entry is damaged.
     is_cut_by_damage: bool,
     doubt: Option<Doubt>,
     led_term: Option<u64>,
-    aim: Aim,
+    desired: DesiredVoters,
     absent: Absent,
     health: Health,
     time_ms: u64,
@@ -179,11 +179,11 @@ impl Raft {
             syncing: None,
             timer: 0,
             timing: Timing::default(),
-            excused_ticks: 0,
+            grace_ticks: 0,
             is_cut_by_damage: false,
             doubt: None,
             led_term: None,
-            aim: Aim::default(),
+            desired: DesiredVoters::default(),
             absent: Absent::default(),
             health: Health::default(),
             time_ms: 0,
@@ -209,9 +209,9 @@ impl Raft {
             Input::HeardSleeping(from, last) => self.heard_node_heartbeat(from, last),
             Input::Disconnected(node) => self.disconnected(node),
             Input::Synced => self.end_sync(),
-            Input::Aimed(aim) => {
-                self.absent.lost.clone_from(&aim.lost);
-                self.aim = aim;
+            Input::Configured(desired) => {
+                self.absent.lost.clone_from(&desired.lost);
+                self.desired = desired;
                 self.track_peers();
             }
             Input::Examined(health) => self.health = health,
@@ -274,8 +274,8 @@ impl Raft {
     }
 
     /// Notes that the replicas may need so many ticks for a large entry, and send nothing then.
-    pub fn excuse_silence(&mut self, ticks: u32) {
-        self.excused_ticks = self.excused_ticks.max(ticks);
+    pub fn extend_election_timeout(&mut self, ticks: u32) {
+        self.grace_ticks = self.grace_ticks.max(ticks);
     }
 
     /// Forgets the entries up to an index, as far as they are applied.
@@ -311,7 +311,7 @@ impl Raft {
         let totals = self.log.totals();
         let revision = (totals.revision.max(revision) + 1).max(self.time_ms.saturating_mul(REVISIONS_PER_MS));
         self.enter_term(id.term, effects);
-        let voters = Voters { members: vec![self.me], epoch: self.aim.epoch };
+        let voters = Voters { members: vec![self.me], epoch: self.desired.epoch };
         self.restart(Base { id, totals: Totals { revision, ..totals }, voters }, effects);
         self.settle_doubt();
         self.timer = 0;

@@ -148,12 +148,12 @@ impl Replica {
             ctx.bucket.apply(&self.table, Committed { changes, fetching: &fetching, notes: &batch.writes() })
         };
         let usage = if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
-        let sequel = self.leader.as_mut().and_then(|leader| leader.in_flight.end(entry.id));
+        let post_commit = self.leader.as_mut().and_then(|leader| leader.in_flight.end(entry.id));
         self.set_census(ctx, census);
-        let is_author = sequel.is_some();
+        let is_author = post_commit.is_some();
         // A job of this entry may have written an expired key again, and its events must come later.
-        if let Some((leader, sequel)) = self.leader.as_mut().zip(sequel) {
-            leader.follow_commit(ctx, sequel);
+        if let Some((leader, post_commit)) = self.leader.as_mut().zip(post_commit) {
+            leader.follow_commit(ctx, post_commit);
         }
         if let Some(observer) = self.leader.as_ref().and_then(|leader| leader.observer.as_ref()) {
             observer.applied(changes);
@@ -162,7 +162,7 @@ impl Replica {
             self.detached = names;
         }
         // The followers hear of the commit only after this step.
-        self.raft.excuse_silence(ticks);
+        self.raft.extend_election_timeout(ticks);
         self.kept_from = kept_from;
         if has_before_images(entry) {
             self.last_images = index;

@@ -1,6 +1,6 @@
 //! The detached nodes of a shard, as each replica notes them from its entries. So the next leader frees their pages at once.
 //!
-//! The list is only a hint. A replica that fetches its records misses some nodes, and the patrol finds those.
+//! The list is only a hint. A replica that fetches its records misses some nodes, and the GC scan finds those.
 
 use std::collections::BTreeSet;
 

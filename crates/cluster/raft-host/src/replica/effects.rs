@@ -29,7 +29,7 @@ impl Replica {
                 Effect::Send { to, envelope, entries } => self.unsent.push((to, envelope, entries)),
                 Effect::SaveVote => self.is_state_changed = true,
                 Effect::Save(entry) => {
-                    self.raft.excuse_silence(apply::ticks_for(&entry));
+                    self.raft.extend_election_timeout(apply::ticks_for(&entry));
                     if matches!(entry.body, slipring_raft::Body::Changes { .. }) {
                         self.heard_time =
                             Some(time::HeardTime { time_ms: entry.totals.time_ms, at: ctx.local.now() });

@@ -50,12 +50,12 @@ pub(super) struct InFlight {
 struct OwnEntry {
     id: EntryId,
     began: Moment,
-    sequel: Sequel,
+    post_commit: PostCommit,
 }
 
 /// What follows the commit of an entry.
 #[derive(Default)]
-pub(super) struct Sequel {
+pub(super) struct PostCommit {
     /// The keys that it removes because they have expired.
     pub(super) expired: Vec<Bytes>,
     /// The keys that it evicts.
@@ -79,7 +79,7 @@ impl InFlight {
 
     /// Upkeep finds its work among the stored records, so it would find the work of such an entry again.
     pub(super) fn has_upkeep(&self) -> bool {
-        self.entries.iter().any(|entry| entry.sequel.has_upkeep)
+        self.entries.iter().any(|entry| entry.post_commit.has_upkeep)
     }
 
     /// A view for reads of the applied state.
@@ -144,17 +144,17 @@ impl InFlight {
         proposal
     }
 
-    pub(super) fn push(&mut self, id: EntryId, began: Moment, sequel: Sequel) {
+    pub(super) fn push(&mut self, id: EntryId, began: Moment, post_commit: PostCommit) {
         assert!(
             self.entries.back().is_none_or(|last| last.id == EntryId { index: id.index - 1, ..id }),
             "an entry is computed on the state after its predecessor"
         );
-        self.entries.push_back(OwnEntry { id, began, sequel });
+        self.entries.push_back(OwnEntry { id, began, post_commit });
     }
 
     /// Ends the oldest entry, if that is the applied one. Another leader's entry may have taken its index, but then has another term.
-    pub(super) fn end(&mut self, applied: EntryId) -> Option<Sequel> {
-        self.entries.pop_front_if(|first| first.id == applied).map(|first| first.sequel)
+    pub(super) fn end(&mut self, applied: EntryId) -> Option<PostCommit> {
+        self.entries.pop_front_if(|first| first.id == applied).map(|first| first.post_commit)
     }
 
     /// The moment from which the next proposal of writes may begin. `None` if it must wait for a commit.

@@ -16,7 +16,7 @@ use slipring_tasks::warn_limited;
 use super::apply::run_again;
 use super::chores::Chores;
 use super::eviction;
-use super::in_flight::{InFlight, Sequel};
+use super::in_flight::{InFlight, PostCommit};
 use super::ledger::Ledger;
 use super::new_ttls::NewTtls;
 use super::own_log::OwnLog;
@@ -161,7 +161,7 @@ impl Replica {
         let to = page.next.map_or(*range.end(), |next| Position(next.0 - 1));
         let is_bare = |record: &[u8]| Cell::decode(record).is_ok_and(|cell| cell.is_bare());
         if page.records.iter().any(|(name, record)| !record_name::is_key(name) || is_bare(record)) {
-            leader.chores.upkeep.patrol_from(from);
+            leader.chores.upkeep.begin_gc_scan(from);
         }
         let sum = Body::Sum(Sum { applied: self.raft.applied().0.index, from, to, sum: sum_of(&page) });
         for node in self.raft.followers() {
@@ -288,18 +288,18 @@ impl Leader {
     }
 
     /// Plans the sweeps for an applied entry, and publishes the events of the keys and fields that it has removed.
-    pub(super) fn follow_commit(&mut self, ctx: &ReplicaContext<'_>, sequel: Sequel) {
-        self.chores.upkeep.plan_sweeps(&sequel.cleared);
+    pub(super) fn follow_commit(&mut self, ctx: &ReplicaContext<'_>, post_commit: PostCommit) {
+        self.chores.upkeep.plan_sweeps(&post_commit.cleared);
         let selected = ctx.view.layout.key_events();
         let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
-        eviction::publish(ctx, sequel.evicted);
-        ctx.local.expired_keys.inc_by(sequel.expired.len() as u64);
-        for name in sequel.expired.into_iter().filter(|_| selected.has(EventClass::Expired)) {
+        eviction::publish(ctx, post_commit.evicted);
+        ctx.local.expired_keys.inc_by(post_commit.expired.len() as u64);
+        for name in post_commit.expired.into_iter().filter(|_| selected.has(EventClass::Expired)) {
             let key = Bytes::copy_from_slice(&record_name::key_of(&name));
             let event = KeyEvent { key, class: EventClass::Expired, name: "expired" };
             ctx.local.events.happened(selected, database, &event);
         }
-        for event in sequel.events.into_iter().filter(|event| selected.has(event.class)) {
+        for event in post_commit.events.into_iter().filter(|event| selected.has(event.class)) {
             ctx.local.events.happened(selected, database, &event);
         }
     }

@@ -107,7 +107,7 @@ impl Replica {
         match store.split(disk)? {
             Some(split) => {
                 replica.census = store.census(disk);
-                replica.bequeath(split, false);
+                replica.hand_over_to_halves(split, false);
             }
             None => {
                 ctx.bucket.open_shard(store.id.number, store.id.of)?;

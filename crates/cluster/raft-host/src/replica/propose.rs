@@ -15,7 +15,7 @@ use slipring_replica::Proposed;
 use slipring_tasks::warn_limited;
 
 use super::ReplicaContext;
-use super::in_flight::Sequel;
+use super::in_flight::PostCommit;
 use super::job_runner::JobRunner;
 use super::leader::Leader;
 use super::own_log::OwnLog;
@@ -47,7 +47,7 @@ pub(super) struct Basis {
 struct NewEntry {
     changes: Bytes,
     notes: Notes,
-    sequel: Sequel,
+    post_commit: PostCommit,
 }
 
 impl Leader {
@@ -158,13 +158,13 @@ impl Leader {
             );
         }
         let totals = Totals { revision, bytes: totals.bytes.saturating_add_signed(growth), ..totals };
-        let sequel = Sequel { expired, evicted, events, cleared, has_upkeep };
+        let post_commit = PostCommit { expired, evicted, events, cleared, has_upkeep };
         self.append_entry(
             ctx,
             log,
             totals,
             began,
-            NewEntry { changes, notes: Notes { clock, ..notes }, sequel },
+            NewEntry { changes, notes: Notes { clock, ..notes }, post_commit },
         )
     }
 
@@ -174,14 +174,14 @@ impl Leader {
         log: &mut OwnLog<'_>,
         totals: Totals,
         began: Moment,
-        NewEntry { changes, notes, sequel }: NewEntry,
+        NewEntry { changes, notes, post_commit }: NewEntry,
     ) -> EntryId {
         ctx.shard.host.metrics.entries.inc();
         ctx.shard.host.metrics.entry_bytes.inc_by((changes.len() + notes.receipts.bytes()) as u64);
         ctx.shard.host.seen_time.note(ctx.local, totals.time_ms);
         let id = log.raft.propose(totals, (changes, notes), log.effects);
         assert_eq!(id.term, self.term, "a leader appends only in its own term");
-        self.in_flight.push(id, began, sequel);
+        self.in_flight.push(id, began, post_commit);
         id
     }
 }

@@ -120,7 +120,7 @@ impl JobRunner<'_> {
         if job.peer.as_ref().is_some_and(|peer| peer.term != self.raft.vote().term) {
             return answers.send_back(job);
         }
-        job.excuse_pause(ctx.local, now);
+        job.extend_after_pause(ctx.local, now);
         match self.earlier.map_or(Ok(None), |earlier| earlier.of(ctx, &job)) {
             Ok(None) if now < job.deadline => match job.check_labels(ctx.view, ctx.bucket.id) {
                 Ok(()) => return Some(job),

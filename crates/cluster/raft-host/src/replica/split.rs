@@ -148,10 +148,10 @@ impl Replica {
             // These may begin before the bucket got its setting.
             self.applied_deletions = Some(leader.deletions.clone());
         }
-        self.bequeath(split, is_author);
+        self.hand_over_to_halves(split, is_author);
     }
 
-    pub(super) fn bequeath(&mut self, split: Split, is_author: bool) {
+    pub(super) fn hand_over_to_halves(&mut self, split: Split, is_author: bool) {
         self.inheritance = Some(Arc::new(Inheritance {
             generation: self.raft.me().generation,
             settled_tails: self.settled_tails_at(split.base.id.index),
@@ -171,7 +171,7 @@ impl Replica {
         self.heard_time = inheritance.heard_time;
         self.applied_deletions.clone_from(&inheritance.deletions);
         if inheritance.is_author && self.raft.is_voter() {
-            self.aim(ctx);
+            self.configure_voters(ctx);
             self.raft.inherit_lead(&mut self.effects);
         }
     }

@@ -26,11 +26,11 @@ const DEBT_MAX: u64 = 4096;
 const PAGE_UNITS: u64 = limits::PAGE_RECORDS_MAX as u64;
 /// The same for detached pages. Unlike in a sweep, each of them may need its own read from the disk, while requests wait.
 const SCATTERED_UNITS: u64 = PAGE_UNITS / 8;
-/// The most keys that wait for a sweep. The patrol finds the others.
+/// The most keys that wait for a sweep. The GC scan finds the others.
 const SWEEPS_MAX: usize = 64 * 1024;
 /// The pieces of keys that a hurried search reads for one proposal, in a few milliseconds.
 const HURRIED_PIECES: usize = 16;
-/// The patrol is behind if one page had so much garbage.
+/// The GC scan is behind if one page had so much garbage.
 const DENSE_UNITS: u64 = PAGE_UNITS / 8;
 
 #[derive(Default)]
@@ -42,9 +42,9 @@ pub(super) struct Upkeep {
     sweeps: BTreeMap<Position, Sweep>,
     /// The names of detached nodes.
     detached: BTreeSet<Bytes>,
-    /// The next position of the patrol, which looks for garbage that this leader has no note of. It ends at a clean page.
-    patrol: Option<Position>,
-    /// The next position of a new leader's search for unfinished sweeps, abandoned copies and expiring fields. It reads few pages, so it is far quicker than a patrol.
+    /// The next position of the GC scan, which looks for garbage that this leader has no note of. It ends at a clean page.
+    gc_scan: Option<Position>,
+    /// The next position of a new leader's search for unfinished sweeps, abandoned copies and expiring fields. It reads few pages, so it is far quicker than a GC scan.
     search: Option<Position>,
     /// Whether that search goes on, or has ended only with the last run. The next run begins to sweep what it has found.
     is_searching: bool,
@@ -98,7 +98,7 @@ impl Upkeep {
 
     /// Whether only the next expiry will bring work.
     pub(super) fn is_idle(&self) -> bool {
-        let has_scan = self.patrol.is_some() || self.search.is_some();
+        let has_scan = self.gc_scan.is_some() || self.search.is_some();
         !self.is_due() && self.sweeps.is_empty() && self.detached.is_empty() && !has_scan
     }
 
@@ -154,9 +154,9 @@ impl Upkeep {
         self.is_due = true;
     }
 
-    /// Begins a patrol, unless one is under way.
-    pub(super) fn patrol_from(&mut self, from: Position) {
-        self.patrol.get_or_insert(from);
+    /// Begins a GC scan, unless one is under way.
+    pub(super) fn begin_gc_scan(&mut self, from: Position) {
+        self.gc_scan.get_or_insert(from);
     }
 
     /// Notes the keys whose cells an applied entry has made dead.
@@ -197,14 +197,14 @@ impl Upkeep {
         let expired = self.expire(bucket, shard, proposal, expired_ms);
         let flushed = self.continue_flush(bucket, shard, proposal);
         let swept = self.search(bucket, shard, proposal).and(self.sweep(proposal));
-        let patrolled = self.patrol(shard, proposal);
+        let collected = self.continue_gc_scan(shard, proposal);
         self.plan_freeing(proposal.take_detached());
         let freed = self.free_detached(proposal);
         let purged = self.expire_fields(shard, proposal, expired_ms);
         let removed = meter.removed_units(proposal);
         self.debt = if self.is_behind { self.debt.saturating_sub(removed) } else { 0 };
         self.is_due = self.is_behind || removed > 0;
-        expired.and(flushed).and(swept).and(patrolled).and(freed).and(purged)
+        expired.and(flushed).and(swept).and(collected).and(freed).and(purged)
     }
 
     fn expire(
@@ -328,7 +328,7 @@ impl Upkeep {
     fn free_detached(&mut self, proposal: &mut Proposal<'_>) -> Result<(), Error> {
         let mut budget = self.debt.clamp(SCATTERED_UNITS, DEBT_MAX);
         let mut locked = Vec::new();
-        // A node that fails leaves the list, so it blocks no other. The patrol finds it again.
+        // A node that fails leaves the list, so it blocks no other. The GC scan finds it again.
         while budget > 0
             && let Some(name) = self.detached.pop_first()
         {
@@ -352,13 +352,17 @@ impl Upkeep {
         self.is_due |= !self.detached.is_empty();
     }
 
-    fn patrol(&mut self, shard: &RangeInclusive<Position>, proposal: &mut Proposal<'_>) -> Result<(), Error> {
-        let Some(from) = self.patrol.take() else { return Ok(()) };
+    fn continue_gc_scan(
+        &mut self,
+        shard: &RangeInclusive<Position>,
+        proposal: &mut Proposal<'_>,
+    ) -> Result<(), Error> {
+        let Some(from) = self.gc_scan.take() else { return Ok(()) };
         let meter = Meter::start(proposal);
         let rest = proposal.sweep(from..=*shard.end())?;
         let removed = meter.removed_units(proposal);
         if removed > 0 {
-            self.patrol = Some(rest.unwrap_or(*shard.start()));
+            self.gc_scan = Some(rest.unwrap_or(*shard.start()));
         }
         self.is_behind |= removed >= DENSE_UNITS;
         Ok(())
@@ -370,7 +374,7 @@ impl Upkeep {
         } else if self.sweeps.len() < SWEEPS_MAX {
             self.sweeps.insert(first, Sweep { next: first, repeats: false });
         } else {
-            self.patrol_from(first);
+            self.begin_gc_scan(first);
         }
     }
 }

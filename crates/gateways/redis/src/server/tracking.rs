@@ -282,7 +282,7 @@ impl Tracking {
     }
 
     /// As [`Self::expect_own_change`], for a write that has surely left no earlier value, but whose effect is unknown.
-    pub(crate) fn excuse_change(&self, client: u64, key: Key) {
+    pub(crate) fn suppress_invalidation(&self, client: u64, key: Key) {
         self.table.lock().own_writes.note_sure_write(client, key);
     }
 

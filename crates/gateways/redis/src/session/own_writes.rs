@@ -108,7 +108,7 @@ impl Session {
         }
         let client = self.registration.client.id;
         if !has_failed && is_sure_write(spec, words) {
-            self.server.tracking.excuse_change(client, (self.bucket, key.clone()));
+            self.server.tracking.suppress_invalidation(client, (self.bucket, key.clone()));
         }
         self.server.tracking.written(self.bucket, key, (!has_failed).then_some(client));
     }

@@ -21,12 +21,12 @@ pub(super) struct Candidacy {
 impl Raft {
     pub(super) fn ticked(&mut self, effects: &mut Vec<Effect>) {
         self.timing.tick();
-        let is_excused = self.excused_ticks > 0 && self.leader().is_some();
-        self.excused_ticks = self.excused_ticks.saturating_sub(1);
+        let is_in_grace = self.grace_ticks > 0 && self.leader().is_some();
+        self.grace_ticks = self.grace_ticks.saturating_sub(1);
         if let Role::Leader(_) = self.role {
-            return self.tick_leader(is_excused, effects);
+            return self.tick_leader(is_in_grace, effects);
         }
-        if is_excused {
+        if is_in_grace {
             return;
         }
         self.timer = self.timer.saturating_sub(1);
@@ -95,7 +95,7 @@ impl Raft {
         self.ask_for_votes(false, effects);
     }
 
-    /// Leads a new group without an election, before any other input but its aim and health.
+    /// Leads a new group without an election, before any other input but its desired voters and its health.
     ///
     /// The group is a half of one that this replica has led in the same term, and all its voters begin with the same log and that
     /// term. So no other replica can claim the term. The owner must call this only when it creates the log.

@@ -175,7 +175,7 @@ impl Raft {
     pub(super) fn track_peers(&mut self) {
         let Role::Leader(leading) = &mut self.role else { return };
         let voters = self.log.voters().members.iter().map(|member| member.node);
-        let mut nodes: Vec<NodeId> = voters.chain(self.aim.target.iter().copied()).collect();
+        let mut nodes: Vec<NodeId> = voters.chain(self.desired.target.iter().copied()).collect();
         nodes.retain(|node| *node != self.me.node && !self.absent.lost.contains(node));
         leading.peers.retain(|node, _| nodes.contains(node));
         for node in nodes {
@@ -184,14 +184,14 @@ impl Raft {
         }
     }
 
-    pub(super) fn tick_leader(&mut self, is_excused: bool, effects: &mut Vec<Effect>) {
+    pub(super) fn tick_leader(&mut self, is_in_grace: bool, effects: &mut Vec<Effect>) {
         let Role::Leader(leading) = &mut self.role else { return };
         leading.round += 1;
         leading.ticks = leading.ticks.saturating_add(1);
         leading.idle_ticks = leading.idle_ticks.saturating_add(1);
         let last_round = std::mem::replace(&mut leading.tick_round, leading.round);
         leading.timed.get_or_insert(TimedRound { round: leading.round, began_tick: leading.ticks });
-        leading.silent_ticks += u32::from(!is_excused);
+        leading.silent_ticks += u32::from(!is_in_grace);
         leading.has_asked_successor = false;
         for peer in leading.peers.values_mut() {
             peer.silent_ticks = peer.silent_ticks.saturating_add(1);

@@ -31,7 +31,7 @@ impl Raft {
             return;
         }
         let is_settled = self.commit >= leading.first.max(self.log.voters_index());
-        let may_change = is_settled && self.health.is_whole && self.aim.epoch >= self.log.voters().epoch;
+        let may_change = is_settled && self.health.is_whole && self.desired.epoch >= self.log.voters().epoch;
         if let Some(members) = may_change.then(|| self.next_voters(leading)).flatten() {
             let before = &self.log.voters().members;
             let added = members.iter().filter(|member| !before.contains(member)).count();
@@ -40,7 +40,7 @@ impl Raft {
             assert!(members.contains(&self.me), "a leader never removes itself");
             self.append_own(
                 self.log.totals(),
-                Body::Voters(Voters { members, epoch: self.aim.epoch }),
+                Body::Voters(Voters { members, epoch: self.desired.epoch }),
                 effects,
             );
             return self.track_peers();
@@ -52,7 +52,7 @@ impl Raft {
     }
 
     fn next_voters(&self, leading: &Leading) -> Option<Vec<Member>> {
-        let (voters, target) = (self.log.voters(), &self.aim.target);
+        let (voters, target) = (self.log.voters(), &self.desired.target);
         let without = |gone: &Member| {
             voters.members.iter().filter(|member| *member != gone).copied().collect::<Vec<_>>()
         };
@@ -72,7 +72,7 @@ impl Raft {
             return None;
         }
         let surplus = || others().filter(|member| !target.contains(&member.node));
-        if voters.epoch < self.aim.epoch && (self.aim.is_moving || surplus().next().is_some()) {
+        if voters.epoch < self.desired.epoch && (self.desired.is_moving || surplus().next().is_some()) {
             return Some(voters.members.clone());
         }
         // A voter that has just died still looks useful, and the smaller group could never elect a leader without it. Only its
@@ -90,9 +90,9 @@ impl Raft {
     }
 
     fn successor(&self, leading: &Leading) -> Option<NodeId> {
-        let (voters, target) = (self.log.voters(), &self.aim.target);
+        let (voters, target) = (self.log.voters(), &self.desired.target);
         let is_leaving =
-            !target.contains(&self.me.node) && self.has_target() && self.aim.epoch >= voters.epoch;
+            !target.contains(&self.me.node) && self.has_target() && self.desired.epoch >= voters.epoch;
         let must_go = !self.health.is_whole || is_leaving;
         let peers = voters.members.iter().filter_map(|member| Some((member.node, leading.peer(member)?)));
         let mut peers = peers.filter(|(_, peer)| peer.is_useful() && self.has_caught_up(peer.synced));
@@ -145,7 +145,8 @@ impl Raft {
     }
 
     fn has_target(&self) -> bool {
-        !self.aim.target.is_empty() && self.aim.target.iter().all(|node| self.log.voters().has_node(*node))
+        !self.desired.target.is_empty()
+            && self.desired.target.iter().all(|node| self.log.voters().has_node(*node))
     }
 
     fn has_caught_up(&self, synced: u64) -> bool {

@@ -95,7 +95,7 @@ impl Raft {
         let is_settled = self.applied == last.index
             && self.synced.index == last.index
             && self.syncing.is_none()
-            && self.excused_ticks == 0
+            && self.grace_ticks == 0
             && self.health == Health::GOOD
             && !self.is_in_doubt()
             && peers.iter().all(|peer| peer.silent_ticks <= NODE_HEARTBEAT_TICKS);
@@ -138,8 +138,8 @@ impl Raft {
         let has_all = |peer: &Progress| peer.is_fit() && peer.synced == self.log.last().index;
         leading.idle_ticks >= IDLE_TICKS
             && leading.successor.is_none()
-            && !self.aim.is_moving
-            && self.aim.target.first() == Some(&self.me.node)
+            && !self.desired.is_moving
+            && self.desired.target.first() == Some(&self.me.node)
             && self.log.voters().members.len() == leading.peers.len() + 1
             && leading.peers.values().all(has_all)
     }

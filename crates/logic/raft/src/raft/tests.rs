@@ -20,7 +20,7 @@ fn groups_stay_safe_under_faults_and_reach_their_target() {
         group.heal();
         let leader =
             group.leader().unwrap_or_else(|| panic!("seed {seed} has no leader:\n{}", group.describe()));
-        let target = group.aim.target.clone();
+        let target = group.desired.target.clone();
         assert_eq!(Some(&node(leader)), target.first(), "seed {seed}");
         let voters = group.raft(leader).log().voters();
         assert!(
@@ -105,8 +105,8 @@ fn voter_is_not_removed_in_favour_of_one_that_has_just_died() {
     let mut group = Group::found(1, &[0, 1, 2]);
     group.run(5);
     group.cut.insert(2);
-    let (target, epoch) = ([node(0), node(2)].into(), group.aim.epoch + 1);
-    group.aim_at(Aim { target, epoch, is_moving: true, ..group.aim.clone() });
+    let (target, epoch) = ([node(0), node(2)].into(), group.desired.epoch + 1);
+    group.desire(DesiredVoters { target, epoch, is_moving: true, ..group.desired.clone() });
     group.run(50);
     let id = group.propose(0).expect("the leader accepts changes");
     group.run(3);
@@ -125,8 +125,8 @@ fn leaving_leader_learns_the_outcome_of_all_its_entries() {
         // The successor, node 3, syncs an entry before a quorum does.
         group.sync_ticks = [slow_ticks, slow_ticks, slow_ticks, 0, slow_ticks];
         group.busy = Some(0);
-        let (target, epoch) = ([3, 4, 1].map(node).into(), group.aim.epoch + 1);
-        group.aim_at(Aim { target, epoch, is_moving: true, ..group.aim.clone() });
+        let (target, epoch) = ([3, 4, 1].map(node).into(), group.desired.epoch + 1);
+        group.desire(DesiredVoters { target, epoch, is_moving: true, ..group.desired.clone() });
         group.run(100);
         assert!(!group.raft(3).log().voters().has_node(node(0)), "the move ends");
         let last_own = group.committed.values().rfind(|id| id.term == term).expect("it has led").index;
@@ -138,7 +138,7 @@ fn leaving_leader_learns_the_outcome_of_all_its_entries() {
 fn large_entry_delays_an_election_by_its_ticks() {
     let mut group = Group::found(3, &[0, 1, 2]);
     group.run(5);
-    (0..3).for_each(|at| group.raft(at).excuse_silence(30));
+    (0..3).for_each(|at| group.raft(at).extend_election_timeout(30));
     group.cut.insert(0);
     group.run(35);
     assert!((0..3).all(|at| group.raft(at).leader() == Some(node(0))));
@@ -148,10 +148,10 @@ fn large_entry_delays_an_election_by_its_ticks() {
 }
 
 #[test]
-fn large_entry_excuses_no_broken_connection() {
+fn large_entry_delays_no_election_after_a_broken_connection() {
     let mut group = Group::found(3, &[0, 1, 2]);
     group.run(5);
-    (0..3).for_each(|at| group.raft(at).excuse_silence(30));
+    (0..3).for_each(|at| group.raft(at).extend_election_timeout(30));
     group.cut.insert(0);
     [1, 2].into_iter().for_each(|at| group.input(at, Input::Disconnected(node(0))));
     group.run(4);
@@ -185,7 +185,7 @@ fn damaged_leader_takes_no_records_while_a_voter_is_away() {
 #[test]
 fn damaged_leader_waits_for_no_voter_that_is_given_up() {
     let mut group = group_with_a_damaged_leader();
-    group.aim_at(Aim { lost: [node(1)].into(), ..group.aim.clone() });
+    group.desire(DesiredVoters { lost: [node(1)].into(), ..group.desired.clone() });
     group.run(50);
     assert_eq!((group.restarts, group.leader()), (1, Some(0)));
 }
@@ -207,7 +207,7 @@ fn survivor_goes_on_once_the_others_are_given_up() {
     group.cut.extend([0, 1]);
     group.run(50);
     assert_eq!(group.leader(), None);
-    group.aim_at(Aim {
+    group.desire(DesiredVoters {
         target: vec![node(2), node(3)],
         epoch: 2,
         is_moving: true,

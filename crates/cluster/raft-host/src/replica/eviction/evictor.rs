@@ -485,7 +485,7 @@ impl Evictor {
         self.pool.trim();
         // An earlier leader may have left these pages.
         if let Some(position) = sample.garbage {
-            upkeep.patrol_from(position);
+            upkeep.begin_gc_scan(position);
         }
         Ok(())
     }

@@ -161,7 +161,7 @@ impl LeaderId {
         counted
     }
 
-    /// Patrols as the comparison with the followers does, until no work is left.
+    /// Starts GC scans as the comparison with the followers does, until no work is left.
     fn rest(&mut self) {
         for _ in 0..100 {
             if self.census.unmigrated.is_none() && self.recount().garbage == 0 {
@@ -170,7 +170,7 @@ impl LeaderId {
             let mut next = Some(Position(0));
             while let Some(from) = next {
                 next = self.bucket.shard().brief_page(from..=*ALL.end()).expect("it is readable").next;
-                self.upkeep.patrol_from(from);
+                self.upkeep.begin_gc_scan(from);
                 self.propose(true, |_| ());
             }
         }

@@ -133,14 +133,14 @@ fn sweep_of_a_huge_key_holds_no_small_write_and_spares_its_new_pages() {
 }
 
 #[test]
-fn patrol_removes_the_garbage_of_an_earlier_leader() {
+fn gc_scan_removes_the_garbage_of_an_earlier_leader() {
     let mut leader = LeaderId::new();
     leader.write(|keys| (0..3000).try_for_each(|number| create(keys, number, 2, None)));
     leader.write(|keys| (0..3000).try_for_each(|number| keys.remove(&key(number)).map(drop)));
     leader.upkeep = Upkeep::default();
-    leader.upkeep.patrol_from(Position(u64::MAX / 2));
+    leader.upkeep.begin_gc_scan(Position(u64::MAX / 2));
     leader.rest();
-    assert_eq!((leader.bytes, leader.upkeep.patrol), (0, None));
+    assert_eq!((leader.bytes, leader.upkeep.gc_scan), (0, None));
 }
 
 impl LeaderId {
@@ -196,7 +196,7 @@ fn trim_changes_few_records_and_upkeep_frees_the_rest() {
 }
 
 #[test]
-fn patrol_finds_what_is_left_of_a_trim() {
+fn gc_scan_finds_what_is_left_of_a_trim() {
     let mut leader = LeaderId::new();
     leader.command("rpush jobs *9000");
     leader.command("ltrim jobs -5 -1");
@@ -204,11 +204,11 @@ fn patrol_finds_what_is_left_of_a_trim() {
     leader.upkeep = Upkeep::default();
     leader.rest();
     assert!(leader.leaked_pages() > 1000);
-    // The comparison with the followers starts a patrol at each page of records in turn.
+    // The comparison with the followers starts a GC scan at each page of records in turn.
     let mut next = Some(Position(0));
     while let Some(from) = next {
         next = leader.bucket.shard().brief_page(from..=*ALL.end()).expect("it is readable").next;
-        leader.upkeep.patrol_from(from);
+        leader.upkeep.begin_gc_scan(from);
         leader.rest();
     }
     assert_eq!(leader.leaked_pages(), 0);

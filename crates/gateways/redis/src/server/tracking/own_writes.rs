@@ -3,7 +3,7 @@
 //! The copy on this node may change before or after the client's reply. So the changes of a key wait while the client has pending
 //! writes to it, and the effects in the replies then wait for their changes.
 //!
-//! Invariant: each effect excuses at most one change. In any doubt, the client gets a message.
+//! Invariant: each own write suppresses at most one invalidation. In any doubt, the client gets a message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,8 +30,8 @@ struct OwnWrite {
     /// Present until the client has its replies.
     pending: Option<Pending>,
     claims: VecDeque<Claim>,
-    /// Whether a change was excused since the last message.
-    has_excused: bool,
+    /// Whether an invalidation was suppressed since the last message.
+    has_suppressed: bool,
     sweeps: u8,
 }
 
@@ -73,17 +73,17 @@ impl Claim {
 
 impl OwnWrite {
     /// Returns whether a change is the client's own. Earlier effects may have been stored together with it.
-    fn excuse(&mut self, change: &Stored) -> bool {
+    fn suppresses(&mut self, change: &Stored) -> bool {
         let Some(index) = self.claims.iter().position(|claim| claim.explains(change)) else { return false };
         self.claims.drain(..=index);
-        self.has_excused = true;
+        self.has_suppressed = true;
         true
     }
 
     /// Notes that the client gets a message. It may read the key again, so the earlier effects prove nothing any more.
     fn reset(&mut self, change_count: u64) {
         self.claims.clear();
-        self.has_excused = false;
+        self.has_suppressed = false;
         if let Some(pending) = &mut self.pending {
             pending.changes.clear();
             pending.is_read = true;
@@ -169,7 +169,7 @@ impl OwnWrites {
                     pending.changes.push(change);
                     pending.changes.len() <= WAITING_MAX
                 }
-                (Some(change), None) => write.excuse(&change),
+                (Some(change), None) => write.suppresses(&change),
             };
             if is_spared {
                 spared.push(*client);
@@ -187,7 +187,7 @@ impl OwnWrites {
             let place = (key, client);
             let Some(write) = self.by_key.get_mut(&place) else { continue };
             let pending = write.pending.take().unwrap_or_default();
-            let unexplained = pending.changes.iter().filter(|change| !write.excuse(change)).count();
+            let unexplained = pending.changes.iter().filter(|change| !write.suppresses(change)).count();
             let is_foreign = unexplained > if pending.is_read { 0 } else { pending.sure_writes };
             if is_foreign || write.claims.is_empty() {
                 self.by_key.remove(&place);
@@ -209,7 +209,7 @@ impl OwnWrites {
                 return true;
             }
             // If the last effect has not arrived, an excused change may have been a foreign one that has overwritten it.
-            let is_doubtful = write.has_excused && !write.claims.is_empty();
+            let is_doubtful = write.has_suppressed && !write.claims.is_empty();
             if is_doubtful || write.pending.as_ref().is_some_and(|pending| !pending.changes.is_empty()) {
                 write.reset(change_count);
                 due.push(place.clone());

@@ -167,7 +167,7 @@ fn noloop_withholds_only_the_own_change() {
                 't' => assert!(tracking.sweep(0, true)),
                 'X' | 'Y' => tracking.expect_own_change(id, key("a"), Effect::Left(digest(step))),
                 'C' => tracking.expect_own_change(id, key("a"), Effect::Changed),
-                'S' => tracking.excuse_change(id, key("a")),
+                'S' => tracking.suppress_invalidation(id, key("a")),
                 'c' => tracking.changed(BUCKET, b"a"),
                 _ => {
                     let header = Stored { digest: digest(step), is_whole: step != 'p', expires_at: None };

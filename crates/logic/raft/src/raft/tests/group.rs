@@ -52,7 +52,7 @@ pub(super) struct Group {
     pub(super) deaf: BTreeSet<usize>,
     /// Whether a replica assumes a promise at its start.
     pub(super) has_leases: bool,
-    pub(super) aim: Aim,
+    pub(super) desired: DesiredVoters,
     pub(super) committed: BTreeMap<u64, EntryId>,
     leaders: BTreeMap<u64, Member>,
     /// The rounds that wait, each with its node, its term, and the last index that was committed before it.
@@ -83,7 +83,7 @@ impl Group {
             cut: BTreeSet::new(),
             deaf: BTreeSet::new(),
             has_leases: false,
-            aim: Aim { target, epoch: 1, ..Aim::default() },
+            desired: DesiredVoters { target, epoch: 1, ..DesiredVoters::default() },
             committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
             reads: Vec::new(),
@@ -207,9 +207,9 @@ impl Group {
         self.finish(at, effects);
     }
 
-    pub(super) fn aim_at(&mut self, aim: Aim) {
-        (0..NODES).for_each(|at| self.input(at, Input::Aimed(aim.clone())));
-        self.aim = aim;
+    pub(super) fn desire(&mut self, desired: DesiredVoters) {
+        (0..NODES).for_each(|at| self.input(at, Input::Configured(desired.clone())));
+        self.desired = desired;
     }
 
     pub(super) fn lose_log(&mut self, at: usize) {
@@ -335,7 +335,7 @@ impl Group {
 
     pub(super) fn heal(&mut self) {
         self.cut.clear();
-        self.aim_at(self.aim.clone());
+        self.desire(self.desired.clone());
         self.run(120);
         // One of two voters may have lost its log.
         let heir = (0..NODES)
@@ -360,7 +360,7 @@ impl Group {
             830..920 => _ = self.propose(at),
             920..950 => self.read(at),
             950..960 => self.compact(at),
-            960..975 => self.input(at, Input::Aimed(self.aim.clone())),
+            960..975 => self.input(at, Input::Configured(self.desired.clone())),
             975..980 => {
                 self.leader().into_iter().for_each(|leader| self.input(at, Input::Disconnected(node(leader))))
             }
@@ -374,7 +374,12 @@ impl Group {
             _ => {
                 let count = if self.draw(4) == 0 { 1 + self.draw(2) } else { 3 + self.draw(3) };
                 let target = (at..at + count).map(|at| node(at % NODES)).collect();
-                self.aim = Aim { target, epoch: self.aim.epoch + 1, is_moving: true, lost: BTreeSet::new() };
+                self.desired = DesiredVoters {
+                    target,
+                    epoch: self.desired.epoch + 1,
+                    is_moving: true,
+                    lost: BTreeSet::new(),
+                };
             }
         }
     }
@@ -395,7 +400,7 @@ impl Group {
         if self.has_leases {
             raft.assume_promise();
         }
-        raft.handle(Input::Aimed(self.aim.clone()), &mut Vec::new());
+        raft.handle(Input::Configured(self.desired.clone()), &mut Vec::new());
         raft.handle(Input::Examined(Health::GOOD), &mut Vec::new());
         Host {
             raft,

@@ -67,10 +67,10 @@ fn groups_reach_their_target_after_faults_and_then_sleep() {
                 group.disturb();
             }
             group.heal();
-            group.aim_at(Aim { is_moving: false, ..group.aim.clone() });
+            group.desire(DesiredVoters { is_moving: false, ..group.desired.clone() });
             group.run(20);
-            assert_eq!(group.leader().map(node), group.aim.target.first().copied(), "seed {seed}");
-            assert_eq!(group.sleepers(), group.aim.target.len(), "seed {seed}");
+            assert_eq!(group.leader().map(node), group.desired.target.first().copied(), "seed {seed}");
+            assert_eq!(group.sleepers(), group.desired.target.len(), "seed {seed}");
         }
     }
 }

@@ -148,7 +148,7 @@ fn doubt_waits_for_no_voter_that_is_given_up() {
     group.tear(1);
     group.run(50);
     assert_eq!(group.leader(), None);
-    group.aim_at(Aim { lost: [node(0)].into(), ..group.aim.clone() });
+    group.desire(DesiredVoters { lost: [node(0)].into(), ..group.desired.clone() });
     group.run(30);
     assert_commits(&mut group);
 }

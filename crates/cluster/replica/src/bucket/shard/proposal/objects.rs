@@ -39,7 +39,7 @@ impl Proposal<'_> {
     pub(super) fn release_orphan(&mut self, object: &Bytes) {
         // Planted bug: the object of a deleted collection stays.
         if self.others.is_some() && !planted("LeakObject") {
-            // The bucket has noted the damage, and the patrol meets the object again.
+            // The bucket has noted the damage, and the GC scan meets the object again.
             let _unreadable = self.release_if_orphan(object);
         }
     }

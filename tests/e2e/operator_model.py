@@ -139,6 +139,8 @@ class Model:
         # The moment and the names of a rewind that has begun, and has not switched.
         self.rewinding: tuple[Moment, tuple[str, ...]] | None = None
         self.rewound: Rewound | None = None
+        # The time by which the last rewind or undo had switched.
+        self.switched_ms = 0
 
     @property
     def live(self) -> State:
@@ -166,6 +168,11 @@ class Model:
     def surely_has(self, backup: Backup, identity: int | None) -> bool:
         states = self.states(backup.started_ms, backup.finished_ms)
         return backup.is_complete and (identity is None or all(identity in state for state in states))
+
+    def may_lack_rewind(self, at_ms: int) -> bool:
+        """Whether no backup that has ended by then is surely from after the last rewind or undo."""
+        ended = [backup for backup in self.backups if backup.is_complete and backup.finished_ms <= at_ms]
+        return self.rewinding is not None or all(backup.started_ms <= self.switched_ms for backup in ended)
 
     def at_latest(self, from_ms: int, until_ms: int) -> dict[int, Restorable]:
         """The result of `--at latest`: nothing is older than the last backup."""

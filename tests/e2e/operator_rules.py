@@ -423,7 +423,11 @@ def rebuild(run: Run, at: str | None = None, hold: str | None = None) -> None:
     fresh = run.stack.enter_context(contextlib.closing(TargetCluster(1, run.target)))
 
     def judge(outcome: Outcome) -> None:
-        assert outcome.output or outcome.is_killed or at != "latest" or not had_backup, outcome.messages
+        lacks_rewind = "since the last rewind" in outcome.messages
+        if lacks_rewind:
+            assert model.may_lack_rewind(began_ms), outcome.messages
+        elif at == "latest" and had_backup:
+            assert outcome.output or outcome.is_killed, outcome.messages
         if has_restored(model, must, at, outcome):
             clients = Clients()
             found = clients.buckets(fresh.nodes[0])
@@ -524,6 +528,7 @@ def switch(run: Run, then: Moment, chosen: list[int], planned: set[int], outcome
     staying = left_alone | {identity: one for identity, one in others if not has_clash([one, *returned.values()])}
     model.rewound = Rewound(replaced=without(model.live, staying), returned=returned)
     model.rewinding = None
+    model.switched_ms = now_ms()
     run.record({**staying, **returned}, run.step_began_ms)
 
 
@@ -545,6 +550,7 @@ def undo(run: Run) -> None:
     is_usable = numbered(after, 0) is not None and named(after, "default") is not None
     if run.change(must_unless(not is_usable, is_busy), after, attempt):
         model.rewound = dataclasses.replace(rewound, is_undone=True)
+        model.switched_ms = now_ms()
 
 
 @rule("slipring backup rewind")

@@ -226,7 +226,7 @@ def test_plain_restore_offers_the_moment_before_an_accident(node, tmp_path, even
         assert client(new, "ledger").dbsize() == keys
 
 
-def test_plain_restore_offers_the_moment_before_a_rewind(node, tmp_path):
+def test_latest_moment_is_never_the_data_that_a_rewind_has_replaced(node, tmp_path):
     bucket = strong_bucket(node, "ledger")
     schedule(node, tmp_path)
     saved = set(tmp_path.glob("manifests/*"))
@@ -242,11 +242,13 @@ def test_plain_restore_offers_the_moment_before_a_rewind(node, tmp_path):
         manifest.unlink()
     with running(1) as cluster:
         (new,) = cluster.nodes
-        message = refusal("restore", tmp_path, node=new)
-        assert "--at latest" in message and strong.bucket(new, "ledger") is None
-        (moment,) = re.findall(r"--at (\S+): before .*the rewind of the bucket ledger\n", message)
-        backup("restore", tmp_path, "--at", moment, node=new)
-        assert client(new, "ledger").get("key") == b"rewound away"
+        for choice in ([], ["--at", "latest"], ["--at", "latest", "--bucket", "ledger"]):
+            message = refusal("restore", tmp_path, *choice, node=new)
+            assert "--at latest" not in message and strong.bucket(new, "ledger") is None
+        (replaced,) = re.findall(r"--at (\S+): before .*the rewind of the bucket ledger\n", message)
+        for moment, name, value in [(replaced, "replaced", b"rewound away"), (early, "rewound", b"first")]:
+            backup("restore", tmp_path, "--at", moment, "--bucket", "ledger", "--as", name, node=new)
+            assert client(new, name).get("key") == value
 
 
 def test_deleted_bucket_returns_only_to_its_own_moments(node, tmp_path):

@@ -160,7 +160,7 @@ def test_prune_spares_a_running_restore():
     replay(1, steps)
 
 
-def test_latest_has_the_buckets_that_no_backup_has_seen_since_a_rewind():
+def test_moment_of_a_rewind_can_be_restored_before_the_next_backup():
     steps = """
         write 0 s1
         schedule 2s keep=1000
@@ -170,6 +170,7 @@ def test_latest_has_the_buckets_that_no_backup_has_seen_since_a_rewind():
         rewind good
         moment rewound
         rebuild at=latest
+        rebuild at=good
     """
     replay(1, steps)
 

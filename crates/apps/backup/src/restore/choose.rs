@@ -78,7 +78,9 @@ pub(super) fn choose(
         Moment::Latest => {
             let buckets = BucketsAt::read(archive, timeline, &known, None, u64::MAX)?;
             let manifest = newest(archive, &candidates, selection, Some(&buckets), progress)?;
-            if takes_latest && !has_begun_moment {
+            // The logs of a backup that is named end where a rewind has replaced its buckets, and its user asks for just that.
+            let lacks_rewind = selection.backup.is_none() && setbacks::lacks_rewind(&manifest, selection);
+            if (takes_latest || lacks_rewind) && !has_begun_moment {
                 setbacks::check(archive, timeline, &manifest, &buckets, selection)?;
             }
             (manifest, buckets)

@@ -127,7 +127,7 @@ pub(super) fn keep_buckets_of_moment(
     }
     for saved in selection.of(manifest).filter(|saved| saved.fate == Fate::Rewound) {
         omissions.missing.push(format!(
-            "the rewind of the bucket {} or its undo, and the writes since, which no backup has yet; it has the data that this \
+            "the rewind of the bucket {} or its undo, and the writes since, which are not in this backup; it has the data that this \
              has replaced, and --at restores an earlier moment",
             saved.name
         ));

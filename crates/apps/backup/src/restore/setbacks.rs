@@ -1,7 +1,7 @@
 //! The events after a backup that make its latest moment a doubtful choice: flushes, deleted buckets, rewinds and gaps.
 //!
 //! Invariant: a restore that names neither a moment nor a backup writes nothing if there is any. Only its user knows whether the
-//! event is the accident that the restore should undo.
+//! event is the accident that the restore should undo. After a rewind that no backup has yet, the target lacks the latest moment.
 
 use slipring_model::BucketId;
 
@@ -69,7 +69,23 @@ pub(super) fn check(
         let needed = ends.iter().filter(|(_, last_ms)| *last_ms >= setback.before_ms);
         setback.before_ms = needed.map(|(until_ms, _)| *until_ms).fold(setback.before_ms, u64::min);
     }
-    Err(Error::Refused(refusal(&manifest.summary.id, joined(setbacks), !ends.is_empty())))
+    let (choices, undated) = choices(&manifest.summary.id, joined(setbacks), !ends.is_empty());
+    if lacks_rewind(manifest, selection) {
+        return Err(Error::Refused(format!(
+            "nothing was restored, because no backup has the data since the last rewind or its undo; choose an earlier state:{choices}\n  \
+             --at TIME: the moment to which the rewind went"
+        )));
+    }
+    let events = if undated.is_empty() { String::new() } else { format!(", after {}", undated.join(", ")) };
+    Err(Error::Refused(format!(
+        "nothing was restored, because the latest state may lack data that you want back; add one of these options:{choices}\n  \
+         --at latest: the end of the archived logs{events}"
+    )))
+}
+
+/// Whether a rewind or its undo has replaced a chosen bucket since the backup. Its log then leads to the replaced data.
+pub(super) fn lacks_rewind(manifest: &Manifest, selection: &Selection) -> bool {
+    selection.of(manifest).any(|saved| saved.fate == Fate::Rewound)
 }
 
 fn last_ms(timeline: &Timeline, manifest: &Manifest, latest: &BucketsAt, saved: &SavedBucket) -> u64 {
@@ -94,12 +110,10 @@ fn joined(mut setbacks: Vec<Setback>) -> Vec<Setback> {
     joined
 }
 
-/// Without `has_logs`, no moment but the latest one can be chosen.
-fn refusal(backup: &str, setbacks: Vec<Setback>, has_logs: bool) -> String {
-    let mut text = format!(
-        "nothing was restored, because the latest state may lack data that you want back; add one of these options:\n  \
-         --backup {backup}: the last backup, without any later write"
-    );
+/// The lines that offer the backup and a moment before each setback, and the events without such a moment. Without `has_logs`, no
+/// moment can be chosen.
+fn choices(backup: &str, setbacks: Vec<Setback>, has_logs: bool) -> (String, Vec<String>) {
+    let mut text = format!("\n  --backup {backup}: the last backup, without any later write");
     let omitted = setbacks.len().saturating_sub(CHOICES_MAX);
     if omitted > 0 {
         text += &format!("\n  --at TIME: a moment before one of {omitted} earlier events");
@@ -114,9 +128,5 @@ fn refusal(backup: &str, setbacks: Vec<Setback>, has_logs: bool) -> String {
             undated.append(&mut events);
         }
     }
-    text += "\n  --at latest: the end of the archived logs";
-    if !undated.is_empty() {
-        text += &format!(", after {}", undated.join(", "));
-    }
-    text
+    (text, undated)
 }

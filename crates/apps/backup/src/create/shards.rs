@@ -3,7 +3,7 @@
 //! A transaction spans shards, and a message leaves its outbox for a queue in another bucket. Logs with different ends would tear the
 //! first, and lose or repeat the second.
 //!
-//! Invariant: the saved logs of a bucket without a gap end at one time. Only a warning excuses a difference between buckets.
+//! Invariant: the saved logs of all buckets without a gap end at one time.
 
 use std::time::{Duration, Instant};
 
@@ -55,17 +55,9 @@ impl Taking<'_> {
                 if has_ended || attempt < SHARD_ATTEMPTS {
                     return Ok(());
                 }
-                // One shard is whole at any moment, and has no outbox. So an owner is better off with it than without.
-                let saved = taking.bucket(first);
-                if saved.parts.len() == 1 && saved.policy.service == "kv" {
-                    let name = saved.name.to_string();
-                    taking.progress.warn(&format!(
-                        "the log of the bucket {name} outruns the backup, so it is saved at a later moment than the others"
-                    ));
-                    return Ok(());
-                }
                 Err(Error::Refused(
-                    "the logs of its shards outrun the backup; use a faster target, or take the backup at a quieter time".to_owned(),
+                    "its writers outrun the backup; use a faster target, take the backup at a quieter time, or save it alone with --bucket"
+                        .to_owned(),
                 ))
             })?;
             if ended == Saved::Outdated || has_all_ended {

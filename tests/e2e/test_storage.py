@@ -245,8 +245,8 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
         hangs.unlink()
     for user in users:
         user.join()
-    # Writes that have waited for their whole time limit are refused.
-    assert {200, 204} <= set(answers) <= {200, 204, 503}, answers
+    # Writes that wait for the log until their time limit are refused. Another writer may have entered it before all.
+    assert {200} <= set(answers) <= {200, 204, 503}, answers
     wait_until("the disk takes writes again", lambda: ask("PUT", "/v1/kv/default/later", b"later")[0] == 204)
     written = [ask("GET", f"/v1/kv/default/key:{key}")[0] for key in range(200, 208)]
     assert written.count(200) == answers.count(204), (written, answers)

@@ -42,7 +42,7 @@ replaceSelf: true
 # Further settings of the nodes, by their names in `slipring config`, such as `log_format: json`.
 # A setting replaces that of the chart, but `join` and `http_host` add to it. Services and probes follow the ports.
 settings:
-  # redis founds the cluster with 16 strong databases, in place of a Redis server. It counts only at the first start.
+  # Without a profile, the cluster has 16 strong databases; quorum founds it with quorum buckets. It counts only at the first start.
   profile: ""
 
 # For settings that name files, such as `limits` and `disk_key_file`: volumes and their mounts, as in a pod.

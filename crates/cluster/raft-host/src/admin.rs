@@ -28,7 +28,7 @@ pub(crate) async fn revision_of(shard: &Shard, name: Bytes) -> Result<u64, Error
 /// Returns once the keys of a flush have no records.
 ///
 /// # Errors
-/// `Unavailable`: the shard has no leader, or their removal stands still.
+/// `Unavailable`: the shard has no leader, or the removal makes no progress.
 pub(crate) async fn await_flush(shard: &Shard) -> Result<(), Error> {
     let local = &shard.host.local;
     let mut reached = None;
@@ -81,7 +81,7 @@ pub(crate) async fn run(shard: &Shard, task: AdminTask) -> Result<AdminOutcome, 
 }
 
 fn partly_cleared(error: Error) -> Error {
-    // The caller goes on with the halves.
+    // The caller retries on the two shards that the split has produced.
     if error.is_shard_split() {
         return error;
     }

@@ -22,21 +22,21 @@ use crate::message::{AdminTask, Body, Page, is_flushing, mark_of};
 use crate::replica::Inheritance;
 use crate::shard::Shard;
 
-/// An answer ends once it has so many bytes, or after this time.
+/// An answer ends once it contains this many bytes, or after `ANSWER_TIME`.
 const ANSWER_BYTES: usize = 512 * 1024;
 const ANSWER_TIME: Duration = Duration::from_millis(500);
 /// The bytes of the log that the leader reads in one piece.
 const PIECE_BYTES: u64 = 256 * 1024;
-/// A conversion waits while the clock of its source lags by more. The target would end leases early by that lag.
+/// A conversion waits while the clock of its source lags by more than this. The target would end leases early by that lag.
 const LAG_MS_MAX: u64 = 20;
-/// The time that the leader has for one piece.
+/// The timeout for the leader's answer to one request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// One shard, for a backup or a restore.
 pub struct ShardBackup(pub(crate) Arc<Shard>);
 
 impl ShardBackup {
-    /// Whether it has split, so that its log has an end.
+    /// Whether the shard has split, so that its log has an end.
     #[must_use]
     pub fn has_successors(&self) -> bool {
         self.0.lineage.successors().is_some()
@@ -58,7 +58,7 @@ impl ShardBackup {
         })
     }
 
-    /// The next records, in a state that is not before the entry at `index`. Also returns an index that they are not newer than.
+    /// The next records, from a state at or after the entry at `index`. Also returns the latest index that they may reflect.
     ///
     /// # Errors
     /// `Unavailable`: the shard has no leader.
@@ -105,7 +105,7 @@ impl ShardBackup {
         })
     }
 
-    /// Returns once the log has an entry with a time after this Unix millisecond, so that it will get no further one up to it.
+    /// Returns once the log contains an entry later than this Unix millisecond, so that no further entry can have a time up to it.
     ///
     /// # Errors
     /// Those of a write.
@@ -134,7 +134,7 @@ impl ShardBackup {
     /// Reads this node's replica for a conversion, in a state that is not before the entry at `index`.
     ///
     /// # Errors
-    /// That of `read`. `Unavailable`: the replica is behind, or its clock is, or it has flushed keys.
+    /// Any error of `read`. `Unavailable`: the replica or its clock is behind, or flushed keys are still being removed.
     pub fn read<R>(
         &self,
         index: u64,
@@ -229,7 +229,7 @@ pub(crate) async fn save(shard: Arc<Shard>, from: Position, index: u64) -> Resul
 
 /// The last applied entry, and the first ones after a mark.
 pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
-    // The rests of background work would let the log of a busy shard outrun the backup.
+    // This runs outside the background budget, whose pauses would let the log of a busy shard outrun the backup.
     shard.with(|replica, ctx| {
         let log = replica.raft.log();
         let inheritance = replica.inheritance.as_deref();

@@ -9,21 +9,21 @@
 use slipring_model::Moment;
 use slipring_raft::Lag;
 
-/// The clock gains or loses at most one part in so many.
+/// The clock slews by at most the elapsed time divided by this.
 const SLEW_DIVISOR: u64 = 200;
 /// A larger difference from the agreed time is no error of measurement, so the clock steps. In microseconds.
 const STEP_US: i64 = 1_000_000;
-/// Possible times that differ by at most so many microseconds count as one.
+/// Possible times that differ by at most this many microseconds count as the same time.
 const EXACT_US: i64 = 100_000;
 
 /// The clock of one leader.
 #[derive(Debug)]
 pub(crate) struct ShardClock {
-    /// Its time minus this node's monotonic time, in microseconds.
+    /// The shard's time minus this node's monotonic time, in microseconds.
     offset_us: i64,
-    /// The slew is used up until this moment. `None` before the first reading.
+    /// The allowance for slewing is used up until this moment. `None` before the first reading.
     slewed_until: Option<Moment>,
-    /// The most microseconds by which it is behind, while several times are possible.
+    /// The most microseconds by which the clock may be behind, while several times are possible.
     doubt_us: Option<i64>,
     lag: Option<Lag>,
 }
@@ -45,7 +45,7 @@ impl ShardClock {
         self.lag
     }
 
-    /// Whether it may be behind, and so must hear of each lease.
+    /// Whether the clock may be behind, so that each lease must be reported with `grant`.
     pub(crate) fn may_lag(&self) -> bool {
         self.doubt_us.is_some() || self.lag.is_some()
     }
@@ -58,10 +58,10 @@ impl ShardClock {
         }
     }
 
-    /// Approaches the times that may be right. They are offsets to the monotonic time, in ascending order.
+    /// Moves the clock towards the times that may be right. They are offsets to the monotonic time, in ascending order.
     pub(crate) fn steer(&mut self, now: Moment, possible_us: &[i64]) {
         let Some(&latest) = possible_us.last() else { return };
-        // A clock is wrong if the shard has long passed its time.
+        // A node's clock is wrong if the shard's clock is more than `STEP_US` past it.
         let passed_us = self.offset_us.saturating_sub(STEP_US);
         let earliest =
             possible_us.iter().copied().find(|offset_us| *offset_us >= passed_us).unwrap_or(latest);
@@ -77,7 +77,7 @@ impl ShardClock {
                 self.lag = None;
             }
         }
-        // The earliest of several times may be a slow clock, which must stop no lease.
+        // The earliest of several times may come from a slow clock, which must not keep leases from expiring.
         let target_us = if is_certain { earliest } else { earliest.max(self.offset_us) };
         let gap_us = target_us.saturating_sub(self.offset_us);
         if self.lag.is_some() || was_in_sync && gap_us.saturating_abs() <= STEP_US {

@@ -15,7 +15,7 @@ const DEADLINE_BYTES: usize = 160;
 pub struct Deadlines {
     times: BTreeMap<Bytes, u64>,
     soonest: BTreeSet<(u64, Bytes)>,
-    /// The earliest time that it has dropped for lack of room.
+    /// The earliest time that was dropped for lack of room.
     known_before: u64,
     bytes: usize,
     names_max: usize,
@@ -74,7 +74,7 @@ impl Deadlines {
         self.soonest.first().map_or(u64::MAX, |(at_ms, _)| *at_ms).min(self.known_before)
     }
 
-    /// Whether a noted name is due.
+    /// Whether a stored deadline is due.
     #[must_use]
     pub fn is_behind(&self, now_ms: u64) -> bool {
         self.soonest.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms)

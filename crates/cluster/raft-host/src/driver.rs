@@ -32,7 +32,7 @@ use tick::{Duties, Place};
 
 /// The followers of a busy shard may learn of its last commit this much later, which saves a message to each for every entry.
 const NOTICE_PAUSE: Duration = Duration::from_millis(5);
-/// A driver needs a second worker for its clients and peers.
+/// Each driver needs a second worker thread for its clients and peers.
 const WORKERS_PER_DRIVER: usize = 2;
 
 /// The number of drivers for the runtime of the caller.
@@ -62,7 +62,7 @@ struct SharedSync {
     waiting: Vec<(Arc<Shard>, PendingSync)>,
 }
 
-/// One timer for many shards. It may end early for those that come late.
+/// One timer for many shards. It may fire early for the shards that join it late.
 #[derive(Default)]
 struct Timer {
     sleep: Option<Pin<Box<Sleep>>>,

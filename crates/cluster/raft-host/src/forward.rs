@@ -18,9 +18,9 @@ use crate::shard::{ReadyLists, Shard};
 
 /// The backoff between two questions for the leader.
 const ASK_BACKOFF: Duration = Duration::from_millis(40);
-/// If a job has no answer for so long, the shard may have a leader that this node has not heard of.
+/// If a job has no answer for this long, the shard may have a leader that this node has not heard of.
 const SUSPICIOUS: Duration = Duration::from_millis(300);
-/// The time of a job divided by this number is reserved for the way back of its answer.
+/// A job's remaining time divided by this is reserved for the return trip of its answer.
 const ANSWER_SHARE: u32 = 10;
 /// A round takes no further shard after it has encoded this many bytes.
 const ROUND_BYTES: usize = 4 * MESSAGE_BYTES;
@@ -40,7 +40,7 @@ pub(crate) async fn run(host: Arc<ShardHost>, lists: Arc<ReadyLists>) {
     let mut ready = Vec::new();
     loop {
         lists.forwarder.wait().await;
-        // All connections with input add their jobs to the same message. A message costs more than a look at the sockets.
+        // Yield, so that all connections with input add their jobs to the same message. A message costs more than polling the sockets.
         tokio::task::yield_now().await;
         lists.forwarder.take(&mut ready);
         forward_all(&host, &ready);
@@ -49,7 +49,7 @@ pub(crate) async fn run(host: Arc<ShardHost>, lists: Arc<ReadyLists>) {
 }
 
 fn forward_all(host: &ShardHost, shards: &[Arc<Shard>]) {
-    // The leaders take the epoch of this view for that of all jobs, so each must be valid in it.
+    // The leaders assume the epoch of this view for all jobs, so each job must be valid in it.
     let view = host.local.view();
     let mut outbox = Outbox::new(&view);
     let mut posted = Vec::new();
@@ -146,7 +146,7 @@ pub(crate) fn ran(shard: &Shard, from: LeaderId, commit: u64, outcomes: Vec<(u64
     }
 }
 
-/// Restarts the time of jobs that their leader is at work on. If it falls silent, they end after one request timeout.
+/// Extends the deadlines of jobs that their leader is still running. If it falls silent, they end after one request timeout.
 pub(crate) fn keep_waiting(shard: &Shard, term: u64, numbers: &[u64]) {
     let local = &shard.host.local;
     let now = local.now();

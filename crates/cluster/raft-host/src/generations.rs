@@ -28,11 +28,11 @@ pub(crate) struct Note {
 pub(crate) enum Stage {
     #[serde(rename = "living")]
     Active,
-    /// It takes no part any more, and may have left records.
+    /// The replica has left its group, and its records may remain.
     Ended,
-    /// Its records are gone, or belong to its halves.
+    /// The replica's records are gone, or belong to the halves of its split.
     Removed,
-    /// Its bucket has more shards now, and its records need none of its entries. It may have left its log.
+    /// The bucket has more shards now, and the records need no entry of this replica. Its log may remain.
     Retired,
 }
 
@@ -71,7 +71,7 @@ impl Generations {
         self.notes.lock().get(&shard).copied()
     }
 
-    /// The note of a shard. Without one, the replicas of its ancestors count as an ended one, because they have left their records.
+    /// The note of a shard. Without a note, the replicas of its ancestors count as an ended replica, because their records remain.
     pub(crate) fn get_or_inherit(&self, shard: ShardId) -> Option<Note> {
         let notes = self.notes.lock();
         notes.get(&shard).copied().or_else(|| {
@@ -93,7 +93,7 @@ impl Generations {
         if changes.is_empty() && self.get(shard) == note {
             return Ok(());
         }
-        // The write that has taken this change may have failed.
+        // A concurrent write may have taken this change from `pending` and then failed.
         changes.insert(shard, note);
         let mut notes = self.notes.lock().clone();
         for (shard, note) in changes {

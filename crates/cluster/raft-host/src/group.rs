@@ -1,8 +1,8 @@
 //! Requests that share one transaction across shards, as the jobs of a leader share one entry.
 //!
-//! A transaction keeps its keys for several round trips, so those on a hot key would crawl through it one by one. Instead, a node lets
-//! them wait in a [lane](crate::lanes), and runs all that have gathered one after the other on the same locks. The requests of a pipeline
-//! also share, if they name the same shards.
+//! A transaction holds its locks for several round trips, so transactions on a hot key would run slowly, one by one. Instead, a node
+//! queues the requests in a [lane](crate::lanes), and runs all that have gathered in sequence under the same locks. The requests of a
+//! pipeline also share a transaction, if they name the same shards.
 //!
 //! Invariant: after a rejection, each request runs alone. So none is rejected for another.
 
@@ -24,7 +24,7 @@ const NAMES_MAX: usize = 256;
 /// A pipeline that begins with requests across shards.
 pub(crate) struct Member {
     pipeline: Box<Pipeline>,
-    /// The number of its requests that the group may run, and of those that the last run has reached.
+    /// How many requests of the pipeline the group may run, and how many the last run has reached.
     count: usize,
     ran: usize,
     needs: Needs,
@@ -39,7 +39,7 @@ impl AsRef<Needs> for Member {
 }
 
 impl Member {
-    /// Also returns whether it should wait for others: it writes, and may share a transaction.
+    /// Also returns whether the pipeline should wait in a lane: it writes, and may share a transaction.
     pub(crate) fn new(mut pipeline: Box<Pipeline>, shards: u8, now: Moment) -> (Self, bool) {
         let deadline = pipeline.deadline();
         let mut needs = Needs { late_at: now.after(deadline.since(now) / 2), deadline, ..Needs::default() };
@@ -77,7 +77,7 @@ impl Group {
         (!members.is_empty()).then_some(Self(members))
     }
 
-    /// Whether it has more than one request.
+    /// Whether the group contains more than one request.
     pub(crate) fn is_shared(&self) -> bool {
         self.0.iter().map(|member| member.count).sum::<usize>() > 1
     }
@@ -111,7 +111,7 @@ impl Group {
         names
     }
 
-    /// The smallest question for a record that serves all its requests. They share the records, so each may meet any of them.
+    /// The cheapest form in which to fetch a record for this group. The requests share the records, so each may read any of them.
     pub(crate) fn question(&mut self) -> fn(Bytes) -> Wanted {
         if self.requests().all(|request| request.ignores_values() && request.is_read()) {
             Wanted::Length
@@ -153,7 +153,7 @@ impl Group {
         self.0.iter_mut().for_each(|member| member.pipeline.postpone(deadline));
     }
 
-    /// A group for the first request of each member.
+    /// Splits the group into one group for each member, containing only that member's first request.
     pub(crate) fn disband(self) -> impl Iterator<Item = Self> {
         self.0.into_iter().map(|member| Self::of(Member { count: 1, ..member }))
     }

@@ -10,23 +10,23 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Moment, limits};
 use slipring_raft::Log;
 
-/// Entries stay for so long after a reader's last report. That outlasts a failover, or a short outage of the target.
+/// Entries stay for this long after a reader's last report. That outlasts a failover, or a short outage of the target.
 const RETENTION_LEASE: Duration = Duration::from_secs(600);
 /// The same lease on a node that lacks disk space or memory.
 const SHORT_RETENTION_LEASE: Duration = Duration::from_secs(30);
-/// Writes wait for at most so long after that report.
+/// Writes are throttled for this long after a reader's last report.
 const THROTTLE_LEASE: Duration = Duration::from_secs(5);
 /// A slow target makes reports rare. So the lease of a reader that is behind lasts for two of its intervals, up to this time.
 const THROTTLE_LEASE_MAX: Duration = Duration::from_secs(30);
-/// The log of a shard that has split stays for this long after the last question of a watch, so that its client can reconnect.
+/// The log of a shard that has split stays for this long after a watch's last request, so that its client can reconnect.
 const WATCH_LEASE: Duration = Duration::from_secs(10);
-/// It stays for this long after the last report of the archive, which outlasts a change of the leader.
+/// The log of a shard that has split stays for this long after the archive's last report, which outlasts a change of the leader.
 const ARCHIVE_LEASE: Duration = Duration::from_secs(60);
 /// The most entries that the logs of one bucket keep for readers. Each costs memory.
 const HELD_ENTRIES_MAX: u64 = 1_000_000;
-/// A reader is behind with a backlog of so many bytes, which is half of the longest log.
+/// A reader is behind once its backlog exceeds this many bytes, which is half of the longest log.
 const BACKLOG_BYTES: u64 = 2 * limits::SHARD_LOG_BYTES;
-/// The schedule is also behind if its backlog spans so many milliseconds.
+/// The backup schedule is also behind once its backlog spans more than this many milliseconds.
 const BACKLOG_MS: u64 = 30_000;
 
 /// A program that saves the log.
@@ -45,7 +45,7 @@ pub enum LogReader {
 pub struct LogHold {
     /// The reader.
     pub reader: LogReader,
-    /// It needs the entries after this index. `None` releases the hold.
+    /// The reader needs the entries after this index. `None` releases the hold.
     pub after: Option<u64>,
     /// The bytes that it has saved since its previous report.
     pub saved_bytes: u64,
@@ -66,9 +66,9 @@ pub struct Backlog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Throttle {
     Open,
-    /// They wait, but only while they can still meet their deadlines.
+    /// Writes wait, but only while they can still meet their deadlines.
     Delay,
-    /// They wait, even if they are rejected at their deadlines.
+    /// Writes wait, even if they are rejected at their deadlines.
     Block,
 }
 
@@ -94,13 +94,13 @@ struct Held {
 /// The entries that use up a credit.
 #[derive(Clone, Copy)]
 struct Spent {
-    /// They begin after this index.
+    /// The counted entries begin after this index.
     after: u64,
     bytes: u64,
 }
 
 impl Backlog {
-    /// Whether a shard slows its writers for this reader, in a bucket with so many shards.
+    /// Whether a shard throttles its writers for this reader. `shards` is the bucket's shard count.
     #[must_use]
     pub fn slows_writers(self, reader: LogReader, shards: u8) -> bool {
         self.bytes > BACKLOG_BYTES
@@ -160,7 +160,7 @@ impl Holds {
         self.by_reader.retain(|_, held| now.since(held.heard_at) < SHORT_RETENTION_LEASE);
     }
 
-    /// The last index up to which the log may be compacted, in a bucket with so many shards.
+    /// The last index up to which the log may be compacted. `shards` is the bucket's shard count.
     pub(crate) fn compactable(&self, log: &Log, shards: u8, now: Moment) -> u64 {
         let live = self.by_reader.values().filter(|held| held.is_live(log, now, RETENTION_LEASE));
         let oldest = live.map(|held| held.after(log)).min().unwrap_or(u64::MAX);
@@ -249,7 +249,7 @@ mod tests {
         holds.throttle(log, 1, false, now) == Throttle::Open
     }
 
-    /// A log that a reader at its start is far behind of.
+    /// A log in which a reader at index 0 is far behind.
     fn long_log() -> Log {
         let changes = Bytes::from(vec![0; MIB as usize]);
         let mut log = Log::new(Base::default());

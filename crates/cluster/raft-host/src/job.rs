@@ -1,6 +1,6 @@
 //! A job: a pipeline or an administrative task on its way through a shard, and the way of its answer back.
 //!
-//! Invariant: a write with an earlier attempt in doubt is never reported as refused.
+//! Invariant: a write whose earlier attempt has an unknown outcome is never reported as rejected.
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId};
@@ -15,7 +15,7 @@ use crate::message::{AdminOutcome, AdminTask, Body, Doubt, EncodedTask, Outcome,
 use crate::outbox::Outbox;
 use crate::step::{Action, Step, StepAnswer};
 
-/// A message with outcomes or jobs ends once it has so many bytes.
+/// A message with outcomes or jobs ends once it has this many bytes.
 pub(crate) const MESSAGE_BYTES: usize = 1024 * 1024;
 
 pub(crate) struct Job {
@@ -23,18 +23,18 @@ pub(crate) struct Job {
     /// Its number on the node of its client.
     pub(crate) number: u64,
     pub(crate) deadline: Moment,
-    /// The epoch of a layout in which its bucket had the labels that its client means.
+    /// The epoch of a layout in which the client's bucket name or database number referred to this bucket.
     pub(crate) epoch: u64,
     pub(crate) doubt: Option<Doubt>,
     /// Absent for a client of this node.
     pub(crate) peer: Option<Box<Peer>>,
-    /// Present once it has waited for a transaction across shards.
+    /// Present once the job has waited for a transaction across shards.
     pub(crate) wait: Option<Box<LockWait>>,
-    /// Whether its first request is known to need more than a moment.
+    /// Whether the job's first request is known to need a long run.
     pub(crate) is_long: bool,
-    /// The moment at which it has first left a key to a blocked client.
+    /// When the job first waited so that a blocked client could take a key.
     pub(crate) yielded_at: Option<Moment>,
-    /// Whether it was last parked for a cause that no release of a lock or a key ends.
+    /// Whether the job was last parked for a reason that releasing a lock or a key cannot resolve.
     pub(crate) needs_tick: bool,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Job {
 pub(crate) struct LockWait {
     pub(crate) age: Age,
     pub(crate) since: Moment,
-    /// All locks that it has met.
+    /// All locks on which the job has been blocked.
     pub(crate) targets: Vec<Target>,
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct PeerJob {
 }
 
 impl Job {
-    /// Checks that its bucket has passed no fence since its client has looked it up.
+    /// Checks that the name or number by which the client found the bucket has not been reassigned since.
     pub(crate) fn check_labels(&self, view: &View, bucket: BucketId) -> Result<(), Error> {
         match &self.task {
             Task::Admin { task, .. } if !task.is_of_client() => Ok(()),
@@ -111,7 +111,7 @@ impl Job {
         self.peer.as_ref().map(|peer| PeerJob { node: peer.node, number: self.number })
     }
 
-    /// Moves the deadline of a job that runs or has run, unless its client has asked for a short one.
+    /// Extends the deadline of a job that runs or has run, unless its client has asked for a short timeout.
     pub(crate) fn postpone(&mut self, local: &LocalNode, deadline: Moment) {
         match (&mut self.peer, &mut self.task) {
             (Some(peer), _) => peer.is_postponed = true,
@@ -122,7 +122,7 @@ impl Job {
         self.deadline = self.deadline.max(deadline);
     }
 
-    /// Restarts the time of a job after a pause of this node, if it cannot replace a newer write.
+    /// Gives a job a new request timeout after a pause of this node, if the job cannot overwrite a newer write.
     ///
     /// On the only node of a cluster, every newer write waits behind this one.
     pub(crate) fn extend_after_pause(&mut self, local: &LocalNode, now: Moment) {
@@ -169,7 +169,7 @@ impl Task {
         }
     }
 
-    /// Whether it may run while a reader of the log holds writes back. Locked keys would otherwise stop reads too.
+    /// Whether the task may run while a reader of the log throttles writes. Locked keys would otherwise block reads too.
     pub(crate) fn passes(&self, throttle: Throttle) -> bool {
         let Self::Step { step, .. } = self else {
             return self.is_read() || matches!(self, Self::Admin { task: AdminTask::PassTime(_), .. });
@@ -177,7 +177,7 @@ impl Task {
         match step.action {
             Action::Lock { mode, is_first, .. } => mode == Mode::Shared || !is_first,
             Action::End { .. } | Action::Inquire | Action::Validate => true,
-            // Its first step has waited already.
+            // The transaction's first step has already been throttled.
             Action::Prepare { .. } | Action::Commit { .. } | Action::Stage(_) => throttle != Throttle::Block,
         }
     }
@@ -216,7 +216,7 @@ impl<'s> Answers<'s> {
     /// For a job of this node, the caller must not hold the shard's queues, because the rest of a pipeline enters them.
     pub(crate) fn give(&mut self, job: Job, result: Result<(), Error>) {
         let result = result.map_err(|error| match job.doubt {
-            // Only a run meets another shard, and a job runs only if no earlier attempt has had an effect.
+            // A job finds a key of another shard only by running, and it runs only if no earlier attempt has had an effect.
             Some(_) if error.kind != ErrorKind::OutcomeUnknown && !error.is_other_shard() => unknown(),
             _ => error,
         });
@@ -249,7 +249,7 @@ impl<'s> Answers<'s> {
         }
     }
 
-    /// Answers a job with a response that was made elsewhere.
+    /// Answers a job with an encoded response from its leader or from a receipt.
     pub(crate) fn give_response(&mut self, mut job: Job, response: Bytes) {
         let taken = match &mut job.peer {
             Some(peer) => {
@@ -272,7 +272,7 @@ impl<'s> Answers<'s> {
         self.give(job, Err(error));
     }
 
-    /// Sends a job that has had no effect back to its peer. Returns a job of this node.
+    /// Sends a forwarded job that has had no effect back to its peer. A job of this node is returned to the caller instead.
     pub(crate) fn send_back(&mut self, job: Job) -> Option<Job> {
         let Some(peer) = &job.peer else { return Some(job) };
         self.tell((peer.node, peer.term), job.number, Outcome::NotRun);

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const HALF_LIFE: Duration = Duration::from_secs(6 * 3_600);
 /// A command across shards costs about six times as much. So this share of them adds a tenth to the CPU time of all.
 const STRADDLING_SHARE_MAX: f64 = 0.02;
-/// Fewer sampled commands are not worth a whole node.
+/// Fewer straddling commands than this do not justify confining the shard to one node.
 const STRADDLING_MIN: f64 = 20.0;
 /// A judgement needs this many samples, or this much time.
 const SAMPLES_MIN: u64 = 300;
@@ -24,7 +24,7 @@ const OBSERVATION_MIN: Duration = Duration::from_secs(600);
 const EXAMPLES_MAX: usize = 32;
 const EXAMPLE_KEYS_MAX: usize = 16;
 const EXAMPLE_BYTES_MAX: usize = 128;
-/// The keys that an owner gets to see.
+/// The most keys that a report of a held split shows.
 const SHOWN_KEYS_MAX: usize = 4;
 
 /// The samples of one shard on one node.
@@ -73,7 +73,8 @@ impl UsageHistory {
         }
     }
 
-    /// Reservoir sampling. The latest requests alone would hide a queue that rests just now, and each further rule costs a conversion.
+    /// Reservoir sampling. The latest requests alone would miss a job queue that is idle just now, and each further rule costs a
+    /// conversion.
     fn add_example(&mut self, keys: Vec<Bytes>) {
         self.candidates += 1.0;
         let examples = &mut self.usage.examples;
@@ -113,7 +114,7 @@ impl SampledUsage {
         self.examples.extend(other.examples);
     }
 
-    /// Whether it rests on enough samples or time.
+    /// Whether there are enough samples, or enough observed time, for a decision.
     pub(crate) fn is_conclusive(&self) -> bool {
         self.samples >= SAMPLES_MIN || self.observed >= OBSERVATION_MIN
     }

@@ -16,7 +16,7 @@ use slipring_replica::locks::Target;
 /// The weight of the first groups of a lane, and of its largest ones.
 const WINDOW_FIRST: usize = 128;
 const WINDOW_MAX: usize = 4096;
-/// Blind writes begin to gather once they run in this many lanes. A few clients keep their short latency.
+/// Blind writes begin to gather in one lane once they run in this many lanes. So a few clients keep their low latency.
 const BLIND_LANES_MAX: usize = 4;
 
 /// What a lane knows of a request.
@@ -28,9 +28,9 @@ pub(crate) struct Needs {
     pub(crate) shards: u64,
     /// The number of its commands or of its keys, whichever is higher.
     pub(crate) weight: usize,
-    /// Whether it only writes, and looks at no value. It then needs one round, and cannot hold up the others of its group.
+    /// Whether the request only writes, and reads no value. It then needs one round, and cannot delay the rest of its group.
     pub(crate) is_blind: bool,
-    /// When half of its time is over, and when all of it.
+    /// The moment at which half of the request's timeout has passed. `deadline` is its end.
     pub(crate) late_at: Moment,
     pub(crate) deadline: Moment,
 }
@@ -178,7 +178,7 @@ mod tests {
         }
     }
 
-    /// Its name is its first key. The shard of a key is the rest of a division by 8.
+    /// A request that is named after its first key. The shard of a key is the key modulo 8.
     fn request(keys: &[u32]) -> Request {
         let needs = Needs {
             keys: keys.iter().copied().map(Target::Key).collect(),

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use slipring_model::{BucketId, Position};
 
-/// Follows one shard for one term. It is dropped when the lead ends, also by a split.
+/// Follows one shard for one term. It is dropped when the leadership ends, including by a split.
 pub trait LeadObserver: Send + Sync {
     /// Receives the [changes](slipring_replica::changes) of an applied entry. The shard waits, so it must not block.
     fn applied(&self, changes: &[u8]);

@@ -1,9 +1,10 @@
 //! The shards of strong buckets on one node: its replicas, and the way of each request to its leader.
 //!
-//! The leader alone runs a request, and its log carries the changed records. Reading order: `shards` has all shards of the node.
-//! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here, in a tick of the `driver`.
-//! `supervise` begins and ends replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients. `transactions` runs the requests that span shards.
-//! `splitter` decides when the shards of a bucket split, and `lineage` leads from a shard to its halves.
+//! The leader alone runs a request, and its log carries the changed records. Reading order: `shards` contains all shards of the node.
+//! A `job` waits for the leader in `queues`; `forward` sends it to another node, and `replica` runs it here, in a tick of the
+//! `driver`. `supervise` starts and stops replicas, `fill` fetches the records that a replica lacks, and `watch` reads the log for
+//! clients. `transactions` runs the requests that span shards. `splitter` decides when the shards of a bucket split, and `lineage`
+//! links a shard to its *halves*, the two shards that its split produces.
 
 mod admin;
 mod backup;

@@ -12,11 +12,11 @@ use slipring_wire::ShardLoad;
 use crate::key_usage::{SampledUsage, UsageHistory};
 use crate::message::ShardId;
 
-/// The rates cover so many samples, of which the timer takes one in each second.
+/// The rates cover this many samples. The timer takes one sample each second.
 const SAMPLES: usize = 10;
 
 const COUNTS: usize = Counted::Straddling as usize + 1;
-/// A replica is busy from this share of the time on.
+/// A replica counts as busy if its steps take at least this percentage of the time.
 const BUSY_PERCENT: u128 = 60;
 
 /// What a node counts for a shard.
@@ -115,7 +115,7 @@ impl Load {
         }
     }
 
-    /// The sampled use of the keys since this node has known the shard.
+    /// The sampled key usage since this node first knew the shard.
     pub(crate) fn usage(&self, now: Moment) -> SampledUsage {
         self.usage.lock().at(now)
     }

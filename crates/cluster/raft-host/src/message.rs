@@ -66,7 +66,7 @@ pub(crate) enum Body {
         number: u64,
         name: Bytes,
     },
-    /// That waiter is gone, so the leader should wake the next.
+    /// The waiter for a `Wake` is gone, so the leader should wake the next waiter.
     Unwoken {
         name: Bytes,
     },
@@ -102,12 +102,12 @@ pub(crate) enum Body {
     Transactions(Notice),
     /// A question for the leader's `Gauge`.
     Gauge,
-    /// A question for the first strays from a position on, in a state that is not before a revision.
+    /// A request for the first strays (see `splitter`) from a position on, in a state at or after `revision`.
     Strays {
         from: Position,
         revision: u64,
     },
-    /// The sender leads a shard of this size, and has these bands unless it has not looked yet. It needs version 15.
+    /// The sender leads a shard of this size. The bands are `None` until it has sampled its keys. The message needs version 15.
     RankedSize(ShardSize, Option<Vec<Band>>),
     /// A list of [`KeyUses`](slipring_replica::KeyUses) in the shard. It needs version 15.
     Uses(Bytes),
@@ -126,11 +126,11 @@ pub(crate) struct Band {
     pub(crate) bytes: u64,
 }
 
-/// What a shard takes of its size limit.
+/// A shard's share of its size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ShardSize {
     pub(crate) bytes: u64,
-    /// Whether it has no key that it may evict.
+    /// Whether the shard has no key that it may evict.
     pub(crate) is_stuck: bool,
 }
 
@@ -180,7 +180,7 @@ pub(crate) enum AdminTask {
     },
     /// Deletes all keys at once. Their records may go in the background.
     Flush,
-    /// `next` is the position that this removal has reached.
+    /// Asks how far the removal of flushed keys has come. The outcome's `next` is the position that it has reached.
     FlushProgress,
     /// Gives all later entries a time after this Unix millisecond.
     PassTime(u64),
@@ -208,7 +208,7 @@ pub(crate) enum Outcome {
     NotRun,
 }
 
-/// The sum of the leader's records in a range, after the entry at an index.
+/// The checksum of the leader's records in a range, after the entry at an index.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Sum {
     pub(crate) applied: u64,
@@ -233,7 +233,7 @@ pub(crate) struct Filter {
 }
 
 impl Body {
-    /// About the bytes of its entries, requests or responses.
+    /// The approximate size of the message's entries, requests or responses.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Raft(Envelope { message: Message::Append { entries, .. }, .. }) => {
@@ -246,7 +246,7 @@ impl Body {
         }
     }
 
-    /// Whether it may take a detour: it is between the leader and the node of a client.
+    /// Whether another node may relay the message: it travels between the leader and the node of a client.
     pub(crate) fn may_be_relayed(&self) -> bool {
         matches!(
             self,
@@ -278,7 +278,7 @@ impl Body {
 }
 
 impl EncodedTask {
-    /// About its size.
+    /// The approximate size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Request(encoded) | Self::Pipeline(encoded) => 32 + encoded.len(),
@@ -289,14 +289,14 @@ impl EncodedTask {
 }
 
 impl Outcome {
-    /// About its size.
+    /// The approximate size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         if let Self::Done(response) = self { 16 + response.len() } else { 256 }
     }
 }
 
 impl AdminTask {
-    /// Whether a client may have found its bucket by a name or a number.
+    /// Whether the task may come from a client, which found the bucket by a name or a database number.
     pub(crate) fn is_of_client(&self) -> bool {
         matches!(self, Self::Revision | Self::RevisionOf(_) | Self::Clear { .. } | Self::Flush)
     }

@@ -1,6 +1,6 @@
-//! Takes the ticks of sleeping replicas, and sends one heartbeat to each peer for all of them.
+//! Handles the ticks of sleeping replicas, and sends one heartbeat to each peer for all of them.
 //!
-//! Invariant: a heartbeat names only replicas without waiting work, on a node without trouble. All others must speak for themselves.
+//! Invariant: a heartbeat names only replicas without waiting work, on a healthy node. All others must send their own heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(crate) struct SleepTick<'h> {
     is_healthy: bool,
     time_ms: u64,
     keepalive_until: Moment,
-    /// `None` if this tick sends none.
+    /// `None` if this tick sends no heartbeats.
     heartbeats: Option<BTreeMap<NodeId, Vec<(ShardId, EntryId)>>>,
 }
 
@@ -43,7 +43,7 @@ impl<'h> SleepTick<'h> {
         }
     }
 
-    /// Takes the tick in place of a replica. Returns `false` if the shard needs it.
+    /// Handles the tick on behalf of a sleeping replica. Returns `false` if the shard needs the tick itself.
     pub(crate) fn take_for(&mut self, shard: &Shard) -> bool {
         let known = self.view.bucket(shard.id.bucket);
         if !self.is_healthy

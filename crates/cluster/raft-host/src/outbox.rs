@@ -1,7 +1,7 @@
 //! Collects the messages of many shards, so that each peer gets one for urgent matters and one for data.
 //!
 //! A large message travels alone, because it would delay the other shards of its envelope. So does every message for a peer that is
-//! not connected, or for one of the last release.
+//! not connected, or that may run the previous release.
 
 use slipring_model::{NodeId, limits, planted};
 use slipring_replica::View;
@@ -42,7 +42,7 @@ enum Content {
 }
 
 impl Outbox {
-    /// The receivers take the epoch of `view` for that of all messages.
+    /// The receivers assume the epoch of `view` for all messages.
     pub(crate) fn new(view: &View) -> Self {
         Self { epoch: view.epoch(), may_share: view.layout.has_used(SHARED_LEVEL), envelopes: Vec::new() }
     }
@@ -98,7 +98,7 @@ impl Outbox {
             } else if is_urgent {
                 peering.transport().send_urgent(to, message).is_ok()
             } else if has_outcomes {
-                // The clients would wait in vain. The clone shares the bytes.
+                // If outcomes were dropped, their clients would wait in vain. The clone shares the bytes.
                 if !peering.send(to, message.clone()) {
                     send_past_queue(peering, to, message);
                 }

@@ -17,7 +17,7 @@ use crate::job::{Answers, Job, PeerJob};
 use crate::message::{Body, Doubt, Sum};
 use crate::step::Notice;
 
-/// A round or an entry may begin so long after one that is still under way. Where a round trip is shorter, more jobs share each.
+/// A round or an entry may begin this long after one that is still under way. Where a round trip is shorter, more jobs share each.
 pub(crate) const ROUND_SPACING: Duration = Duration::from_millis(1);
 /// The most rounds that are under way for reads, and for writes that have changed nothing.
 const ROUNDS_MAX: usize = 32;
@@ -38,7 +38,7 @@ pub(crate) enum Event {
     Polled(Vec<slipring_raft::PolledLog>),
     NoticePauseEnded,
     Disconnected(NodeId),
-    /// The waiter that a change of this key has woken was gone, or has left without its data.
+    /// The waiter that was woken for this key was gone, or has left without taking the data.
     Unwoken(Bytes),
     Transactions(Notice),
 }
@@ -56,8 +56,8 @@ pub(crate) struct Sent {
 pub(crate) enum Proof {
     /// This entry is applied.
     Entry(EntryId),
-    /// They have changed nothing, and this round of the current term is confirmed. Under a lease, it is already. The entries up to
-    /// the index `seen` are applied, because the jobs have read their changes.
+    /// The jobs have changed nothing. They wait until this round of the current term is confirmed, which under a lease it already is,
+    /// and until the entries up to `seen` are applied, because the jobs have read their changes.
     ReadIndex { round: u64, seen: u64, is_of_reads: bool, began: Moment },
 }
 
@@ -81,11 +81,11 @@ pub(crate) struct LongRun {
 pub(crate) struct Sleeping {
     pub(crate) sleep: Sleep,
     pub(crate) alarm: Alarm,
-    /// The layout that it knows.
+    /// The epoch of the layout that the replica knows.
     pub(crate) epoch: u64,
 }
 
-/// A sleep ends after so many ticks, or at this agreed time.
+/// A sleep ends after this many ticks, or at this agreed time.
 pub(crate) struct Alarm {
     pub(crate) ticks: u32,
     pub(crate) time_ms: u64,
@@ -189,7 +189,7 @@ impl Queues {
         }
     }
 
-    /// Gives the buffer of jobs that have run to a queue that has none.
+    /// Reuses an emptied buffer for a queue that has no allocation.
     #[inline]
     pub(crate) fn recycle(&mut self, empty: VecDeque<Job>) {
         if let Some(queue) =
@@ -228,7 +228,7 @@ impl Queues {
         if std::mem::replace(&mut self.term, leader.term) == leader.term {
             return 0;
         }
-        // After the restore of a disk, the log may be shorter than this node has heard. A doubt must not point beyond its entry.
+        // After the restore of a disk, the log may be shorter than this node has heard. A `Doubt` must not point past the attempt's entry.
         self.commit = commit;
         self.send_peers_back(answers);
         let repeat = |Sent { mut job, attempt, .. }: Sent| {
@@ -241,14 +241,14 @@ impl Queues {
         writes as u64
     }
 
-    /// Notes an index that was committed in a term. That of an earlier term may belong to another history.
+    /// Notes an index that was committed in a term. An index from an earlier term may belong to another history.
     pub(crate) fn note_commit(&mut self, term: u64, index: u64) {
         if term >= self.term {
             self.commit = self.commit.max(index);
         }
     }
 
-    /// Notes that a node does not lead any more, or cannot be reached. The writes that it has may still run.
+    /// Notes that a node no longer leads, or cannot be reached. The writes already sent to it may still run.
     pub(crate) fn lose(&mut self, node: NodeId, answers: &mut Answers<'_>) {
         if self.leader.take_if(|leader| leader.node == node).is_some() {
             self.send_peers_back(answers);
@@ -277,7 +277,7 @@ impl Queues {
         !self.reads.is_empty() && is_early(true) || !self.writes.is_empty() && is_early(false)
     }
 
-    /// Removes the jobs with a proof.
+    /// Removes the jobs that have run and whose proof is due.
     pub(crate) fn take_ran(&mut self, is_due: impl Fn(&Proof) -> bool) -> Vec<(Proof, Vec<Job>)> {
         self.ran.extract_if(.., |(proof, _)| is_due(proof)).collect()
     }

@@ -1,6 +1,6 @@
 //! Finds out whether a shard has a leader that other nodes reach and this node does not. Clients should use those nodes then.
 //!
-//! Invariant: only the word of a replica that follows such a leader counts. So a shard without a leader makes no node unready.
+//! Invariant: only the report of a replica that follows such a leader counts. So a shard without a leader makes no node unready.
 
 use std::sync::Arc;
 use std::time::Duration;

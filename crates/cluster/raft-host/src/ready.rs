@@ -29,7 +29,7 @@ impl<T> ReadyList<T> {
         }
     }
 
-    /// As [`Self::add`], for the task of this list, which takes the members next.
+    /// As [`Self::add`], but without a wake-up: the caller is the list's own task, which takes the members next.
     #[inline]
     pub(crate) fn add_own(&self, member: &T, handle: &Weak<T>) {
         if !(self.flag)(member).swap(true, Ordering::AcqRel) {

@@ -20,7 +20,8 @@ use crate::{fill, forward, splitter, uses, watch};
 pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body, epoch: u64) {
     let (host, own) = (&shard.host, || Arc::clone(shard));
     match body {
-        // A node that has missed a change of labels would serve its own clients from the wrong bucket, so it must not lead.
+        // A node that has missed a reassignment of bucket names or numbers would serve its clients from the wrong bucket, so it must
+        // not lead.
         Body::Raft(envelope)
             if !envelope.message.is_answer()
                 && check_epoch(&host.local.routing.load(), shard.id.bucket, epoch).is_err() => {}

@@ -104,7 +104,7 @@ pub(crate) struct Replica {
     store: Store,
     table: Arc<ShardTable>,
     table_share: usize,
-    /// The time of the first applied entry since the last checkpoint by age. The table may have had others since.
+    /// The time of the first applied entry since the last checkpoint by age. Checkpoints for other reasons may have happened since.
     dirty_since: Option<Moment>,
     effects: Vec<Effect>,
     /// The events of the last step, kept for their memory.
@@ -112,7 +112,7 @@ pub(crate) struct Replica {
     /// The writes of this step, until the driver has stored them.
     unstored: Batch,
     sync: PendingSync,
-    /// Messages that wait for these writes.
+    /// Messages that wait until `unstored` is stored.
     unsent: Vec<(NodeId, Envelope, Option<RangeInclusive<u64>>)>,
     /// The last entries. All that are not applied are here, so damage on disk cannot stop a running replica.
     tail: VecDeque<Entry>,
@@ -129,7 +129,7 @@ pub(crate) struct Replica {
     /// The index of the last applied entry with before-images, or 0.
     last_images: u64,
     is_state_changed: bool,
-    /// As it was last stored.
+    /// The recovery record as it was last stored.
     recovery: Recovery,
     last_doubt: Option<recovery::EndedDoubt>,
     /// The state that the last flush of the engine has made durable, as far as this replica knows.
@@ -139,15 +139,15 @@ pub(crate) struct Replica {
     differing: Option<RangeInclusive<Position>>,
     /// The keys of this range must be counted again once the records are whole.
     uncounted: Option<RangeInclusive<Position>>,
-    /// The leader's sum, until this replica has applied the same entry.
+    /// The leader's checksum, kept until this replica has applied the same entry.
     sum: Option<Sum>,
-    /// For so many ticks it applies no entries, so that the page on its way is not older than its records.
+    /// The remaining ticks during which no entry is applied, so that the requested page is not older than the records when it arrives.
     paused_ticks: u8,
-    /// The length of that pause for the next page.
+    /// The initial value of `paused_ticks` for the next page.
     page_ticks: u8,
     /// The leader for which the keepalive of the shard was made.
     keepalive_leader: Option<LeaderId>,
-    /// The epoch of the layout that the machine aims at.
+    /// The epoch of the layout from which the Raft machine has its target configuration.
     epoch: u64,
     target: Vec<NodeId>,
     uses_leases: bool,
@@ -158,7 +158,7 @@ pub(crate) struct Replica {
     /// Whether this step has met a long request that it may not run.
     needs_own_task: bool,
     heard_time: Option<time::HeardTime>,
-    /// Present once it has applied its split. It then only helps the other replicas to do so too.
+    /// Present once the replica has applied its split. It then only helps the other replicas to apply the split too.
     pub(crate) inheritance: Option<Arc<Inheritance>>,
     /// Present in a bucket that may split, because the log of a half lacks the deletions of its parent.
     applied_deletions: Option<watched_keys::RecentDeletions>,
@@ -214,7 +214,7 @@ impl<'s> ReplicaContext<'s> {
         self.shard.id.range()
     }
 
-    /// The least room on the other replicas that a majority with this one needs.
+    /// The least free disk space among the other replicas that this replica needs for a majority.
     fn room_of_others(&self) -> Room {
         let first: PartitionId = self.range().start().partition(self.view.bits);
         let place = self.known.places.get(first.index());
@@ -238,14 +238,14 @@ impl Replica {
         answers.commit = self.raft.commit();
         let applied_before = self.raft.applied().0;
         let mut has_more = self.apply(ctx, stored_until, has_ticked, &mut answers)?;
-        // A new leader serves only once it has applied all earlier terms, and a former one must confirm no read.
+        // A new leader serves only once it has applied all earlier terms, and a former leader must confirm no read.
         self.follow_role(ctx, &mut answers);
         if let Some(leader) = &mut self.leader {
             leader.follow_locks(ctx, &self.raft);
             leader.answer_confirmed(ctx, &self.raft, &mut answers);
             // These replies must not wait for the next proposal, which may run a long script.
             ctx.post(&mut answers);
-            // The writes that have waited take the next tick, so that the answered clients can join their entry.
+            // Waiting writes run in the next tick, so that the clients just answered can join the same entry.
             let pauses =
                 self.raft.applied().0 != applied_before && !ctx.shard.queues.lock().writes.is_empty();
             has_more |= pauses || self.run_jobs(ctx, &mut answers);
@@ -255,7 +255,7 @@ impl Replica {
         self.raft.flush(&mut self.effects);
         // The store may block this thread while other shards run their requests.
         self.count_memory();
-        // These are the new entry, and the vote of an election that the flush has begun.
+        // The effects are now the new entry, and the vote of an election that the flush has begun.
         self.take_effects(ctx);
         self.update_recovery(ctx);
         Ok(has_more)
@@ -334,20 +334,20 @@ impl Replica {
             self.events = events;
         }
         self.renew_keepalive(ctx, has_ticked || has_slept);
-        // The last step has ended with a count.
+        // Without new input, the count at the end of the last step still holds.
         if has_news {
             self.raft.count_answers();
         }
         Ok(has_ticked || has_slept)
     }
 
-    /// Whether its next step may copy or apply so much that other shards should not wait for it.
+    /// Whether the next step may copy or apply large entries, for which other shards should not wait.
     #[inline]
     pub(crate) fn has_large_entries(&self) -> bool {
         self.unapplied_bytes >= LARGE_BYTES as u64
     }
 
-    /// Ends the lead, before the replica is dropped.
+    /// Steps down, before the replica is dropped.
     pub(crate) fn close(mut self, shard: &Shard, view: &View) {
         shard.queues.lock().sleeping = None;
         self.input(Input::Suspended);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use slipring_model::planted;
 use slipring_requests::LocalNode;
 
-/// An entry may be this far ahead of a clock. With a larger lead, most clocks were wrong.
+/// An entry's time may be this far ahead of a clock. A larger difference means that most clocks were wrong.
 pub(crate) const LEAD_MS_MAX: u64 = 10_000;
 
 #[derive(Default)]

@@ -35,7 +35,7 @@ use lineage::Lineage;
 pub(crate) use lineage::latest;
 pub(crate) use slot::Slot;
 
-/// A replica that is so many events behind drops messages. Raft sends them again.
+/// A replica with this many queued events drops further ones. Raft sends its messages again.
 const EVENTS_MAX: usize = 1024;
 
 /// All shards of a bucket, by their numbers.
@@ -55,7 +55,7 @@ pub(crate) struct Shard {
     handle: Weak<Self>,
     /// The number of its driver.
     driver: usize,
-    /// Whether it is in the ready list of its driver, and in that of the forwarder.
+    /// Whether the shard is in the ready list of its driver. The next flag is for the forwarder's list.
     awaits_driver: AtomicBool,
     awaits_forwarder: AtomicBool,
     pub(crate) wake_filler: Notify,
@@ -136,7 +136,7 @@ impl Shard {
         store: Store,
         parent: Option<&Self>,
     ) -> Arc<Self> {
-        // The first messages of an inherited lead may overtake the split on this node.
+        // The first messages of a half's leader may arrive before this node has applied the split.
         let queues = Queues { events: parent.map(|_| Vec::new()), ..Queues::default() };
         Arc::new_cyclic(|handle| Self {
             handle: Weak::clone(handle),
@@ -180,7 +180,7 @@ impl Shard {
         self.ready.forwarder.add(self, &self.handle);
     }
 
-    /// Lets the timer go on speaking for a replica whose step has made progress, so that its disk does not hang yet.
+    /// Lets the timer keep sending heartbeats for a replica whose step has made progress, which shows that its disk is not hung.
     pub(crate) fn extend_keepalive(&self) {
         if let Some(keepalive) = &mut self.queues.lock().keepalive {
             keepalive.until = keepalive.until.max(self.host.local.now().after(GRACE));
@@ -217,7 +217,7 @@ impl Shard {
         }
     }
 
-    /// Takes a task of a client of this node. It has entered under the layout `epoch`.
+    /// Queues a task for a client of this node. The task was admitted under the layout `epoch`.
     pub(crate) fn submit(&self, task: Task, deadline: Moment, epoch: u64) {
         let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
         let job = Job {
@@ -290,8 +290,8 @@ impl Shard {
         self.host.wake_ups.wake(number, name, Box::new(pass_on))
     }
 
-    /// Passes a tick to the replica, or speaks for it if it has not taken the last one. A busy replica reads no messages, so more
-    /// ticks would count as the silence of the others.
+    /// Passes a tick to the replica, or sends its heartbeat if it has not taken the last tick. A busy replica reads no messages, so
+    /// more ticks would count as silence of the other replicas.
     pub(crate) fn tick(&self) {
         if !self.lineage.parent.borrow().has_let_go() {
             return;
@@ -374,7 +374,7 @@ impl Shard {
     #[inline]
     pub(crate) fn read_as_leader(&self, pipeline: &mut Pipeline) -> bool {
         let local = &self.host.local;
-        // With a tick ahead, the reads share its costs, and do not keep the driver from the replica.
+        // If a tick is already due, the reads share its costs, and do not keep the driver from the replica.
         if !pipeline.is_read() || self.awaits_driver.load(Ordering::Relaxed) || self.passes_jobs_on() {
             return false;
         }
@@ -419,7 +419,7 @@ impl Shard {
             .filter(|slot| slot.is_only_copy || is_allowed && slot.is_readable)?;
         let view = local.view();
         let bucket = view.bucket(self.id.bucket)?.bucket.shard();
-        // The orders of a leader follow changes that are not committed.
+        // A leader's sorted indexes of cells include changes that are not committed.
         if slot.replica.as_ref().is_some_and(Replica::has_pending_proposal)
             && transaction.is_some_and(TransactionItem::is_search)
         {
@@ -459,7 +459,7 @@ impl Shard {
     /// Calls `work` with the replica, if there is one.
     ///
     /// # Errors
-    /// `Unavailable`: there is none, or it waits for the disk.
+    /// `Unavailable`: there is no replica, or it waits for the disk.
     pub(crate) fn with<R>(
         &self,
         work: impl FnOnce(&mut Replica, &ReplicaContext<'_>) -> Result<R, Error>,

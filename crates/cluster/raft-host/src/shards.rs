@@ -46,7 +46,7 @@ use crate::{admin, driver, fill, forward, receive, supervise, transactions, unsa
 const TICK: Duration = Duration::from_millis(100);
 /// The interval at which a node looks for shards that need an unsafe recovery, and for leaders that it cannot reach.
 const RECOVERY_TICKS: u32 = 10;
-/// A node that stops waits so long for its successors.
+/// A node that is stopping waits this long for its leadership transfers.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The shards of all strong buckets.
@@ -55,7 +55,7 @@ pub struct Shards {
     ready: Arc<ReadyLists>,
     uses: Arc<UseKeeper>,
     buckets: ArcSwap<BTreeMap<BucketId, BucketShards>>,
-    /// The shards whose buckets have more now, until they have retired and have no jobs.
+    /// The shards that have split, until they have retired and have no jobs.
     ancestors: Mutex<Vec<Arc<Shard>>>,
     /// The buckets for which this node takes a step of a split.
     splitting: Mutex<BTreeSet<BucketId>>,
@@ -184,7 +184,7 @@ impl Shards {
         }
     }
 
-    /// Starts so many shards of a bucket that was created with `first`.
+    /// Starts all `of` shards of a bucket that was created with `first` shards.
     fn start_shards(&self, bucket: BucketId, first: u8, of: u8, parents: &[Arc<Shard>]) -> BucketShards {
         let tasks = &self.host.local.peering.tasks;
         let start = |number: u8| {
@@ -231,7 +231,7 @@ impl Shards {
         let Ok(((shard, body), rest)) = postcard::take_from_bytes::<(ShardId, Body)>(message) else {
             return self.note_invalid(from);
         };
-        // A question has neither of these, and a message of the last release has no time.
+        // A request with an answer carries neither epoch nor time, and a message of the previous release carries no time.
         let (epoch, rest) = postcard::take_from_bytes(rest).unwrap_or((0, &[]));
         self.host.seen_time.note(&self.host.local, postcard::from_bytes(rest).unwrap_or(0));
         let buckets = self.buckets.load();
@@ -249,7 +249,7 @@ impl Shards {
         }
         match find(shard) {
             Some(shard) => receive::receive(&shard, (from, id), body, epoch),
-            // This node has another layout. The sender repeats all messages that are no questions.
+            // This node has another layout. The sender repeats all messages that expect no answer.
             None if id != 0 => {
                 self.host.local.peering.answer(
                     from,
@@ -321,7 +321,7 @@ impl Shards {
         Ok(())
     }
 
-    /// Gives the lead of all shards to other replicas, because this node stops.
+    /// Transfers the leadership of all shards to other replicas, because this node is stopping.
     pub fn hand_over(&self) -> Boxed<'_, ()> {
         Boxed::new(async move {
             self.host.is_stopping.store(true, Ordering::Relaxed);
@@ -359,7 +359,7 @@ impl Shards {
         })
     }
 
-    /// Wakes a replica once it sees the deletion or the split of its shard. Neither can wait for a tick.
+    /// Wakes a replica once the layout `epoch`, which deletes or splits its shard, is visible. Neither change can wait for a tick.
     fn wake_after(&self, shard: Arc<Shard>, epoch: u64) {
         self.host.local.peering.tasks.spawn("end of a shard", async move {
             shard.host.local.routing.at_least(epoch, Duration::from_secs(3_600)).await;
@@ -367,7 +367,7 @@ impl Shards {
         });
     }
 
-    /// Queues a pipeline for its leader. If the caller may lock the replica, that may answer the first reads at once.
+    /// Queues a pipeline for its leader. With `may_lock`, the local replica may answer the first reads at once.
     fn route(&self, mut pipeline: Box<Pipeline>, may_lock: bool) {
         let buckets = self.buckets.load();
         let all = buckets.get(&pipeline.bucket());

@@ -18,9 +18,9 @@ use slipring_ring::Layout;
 
 use crate::message::{Band, ShardId, ShardSize};
 
-/// The protocol version from which nodes exchange bands and uses.
+/// The protocol version from which nodes exchange bands and key uses.
 pub(crate) const ONE_ORDER_LEVEL: u8 = 15;
-/// Leaders find their bands once less than the limit divided by this is free.
+/// Leaders compute their bands once less than the limit divided by this is free.
 const NEAR_DIVISOR: u64 = 8;
 
 /// The last report that this node has for each shard.
@@ -30,7 +30,7 @@ pub(crate) struct ShardSizes(Mutex<BTreeMap<ShardId, SizeReport>>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SizeReport {
     pub(crate) size: ShardSize,
-    /// `None` until the leader has looked. The others then assume that its keys leave first, and wait for it.
+    /// `None` until the leader has sampled its keys. The other shards then assume that its keys are evicted first, and wait for it.
     pub(crate) bands: Option<Arc<[Band]>>,
 }
 
@@ -93,13 +93,13 @@ impl ShardSizes {
         }
     }
 
-    /// Whether the growth of others asks the idle leader of a shard for its bands, or for keys.
+    /// Whether the growth of other shards requires this shard's idle leader to compute its bands, or to evict.
     pub(crate) fn needs_leader(&self, layout: &Layout, shard: ShardId) -> bool {
         let Some(limit) = limit_of(layout, shard.bucket) else { return false };
         let own = self.0.lock().get(&shard).cloned();
         let Some(SizeReport { size, bands }) = own.filter(|own| !own.size.is_stuck) else { return false };
         let limit = self.shared_limit(layout, shard, limit);
-        // Reads may have outdated its bands, so it also wakes if they are not the next ones.
+        // Reads may have outdated its bands, so the leader wakes even if they are not next in the eviction order.
         limit.excess(size.bytes) > 0 || bands.is_none() && limit.is_near(size.bytes)
     }
 
@@ -200,7 +200,8 @@ impl SharedLimit {
         Quota { bytes: bytes + more.min(own_unbanded) as u64, rank_max: u64::MAX }
     }
 
-    /// The size to which the largest shards must shrink. Leaders of version 14 evict by this rule, so all must while one may run.
+    /// The size to which the largest shards must shrink. Leaders of version 14 evict by this rule, so all leaders must while one of
+    /// those may run.
     fn equal_part(&self) -> u64 {
         let mut sizes: Vec<_> = self.yielding().map(|(_, other)| other.size.bytes).collect();
         sizes.sort_unstable();

@@ -1,5 +1,5 @@
-//! Looks before a split: a bucket with the default `shard_bytes` keeps its shards while a split would slow its commands, unless a disk
-//! needs the relief.
+//! Estimates the cost of a split. A bucket with the default `shard_bytes` does not split while that would slow its commands, unless a
+//! disk is filling up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) struct SplitCost {
 pub struct HeldSplit {
     /// The share of the sampled commands that would span shards.
     pub straddling_share: f64,
-    /// Some of their keys.
+    /// Some keys of the commands that would span shards.
     pub keys: Vec<Bytes>,
     /// The rules that would keep those keys in one shard.
     pub together: Option<Together>,
@@ -66,7 +66,7 @@ impl SplitCost {
         self.needs_room || self.usage.is_conclusive() && self.usage.harmful_share().is_none()
     }
 
-    /// `present` has the rules of the bucket.
+    /// Why the split waits, if it does. `present` contains the bucket's current rules.
     pub(crate) fn held_split(&self, present: &Together) -> Option<HeldSplit> {
         Some(HeldSplit {
             straddling_share: self.usage.harmful_share().filter(|_| !self.needs_room)?,
@@ -83,7 +83,7 @@ async fn ask(shard: &Shard, node: NodeId) -> Option<SplitCost> {
     shard.host.ask((node, shard.id), &Body::SplitCost, QUESTION_PATIENCE).await.ok()
 }
 
-/// Whether a disk is half full, and a shard of this size has a part in that.
+/// Whether a disk is at least half full, and a shard of this size contributes noticeably to that.
 fn needs_room(Space { used, free, .. }: Space, shard_bytes: u64) -> bool {
     used >= free && shard_bytes >= free / FREE_SPACE_FACTOR
 }

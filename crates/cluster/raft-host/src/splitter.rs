@@ -3,7 +3,8 @@
 //!
 //! The node that leads the first shard does so. It keeps no state that a successor would need, and the layout refuses a repeated step.
 //!
-//! Invariant: the shards double only after a search has found no stray, at a time when no possible leader would make one.
+//! Invariant: the shards double only after a search has found no *stray*, at a time when no possible leader would create one. A stray
+//! is an object that the split would separate from its key, as after a `RENAME`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,23 +29,23 @@ use crate::{admin, forward, transactions};
 
 const QUESTION_PATIENCE: Duration = Duration::from_secs(1);
 const SEARCH_PATIENCE: Duration = Duration::from_secs(10);
-/// The parents stay for at least this long. A watch that has just begun may not have asked them yet.
+/// The parents stay for at least this long after a split. A watch that has just begun may not have asked them yet.
 const LINGER: Duration = Duration::from_secs(2);
-/// They wait so long for a replica that has not applied the split. It must fetch its halves after that.
+/// The parents wait this long for a replica that has not applied the split. After that, it must fetch the records of its halves.
 const LAGGARD_PATIENCE: Duration = Duration::from_secs(10);
-/// They wait this long for the readers of their logs. The halves cannot spread meanwhile, so a slower reader gets a gap.
+/// The parents wait this long for the readers of their logs. The halves cannot move meanwhile, so a slower reader gets a gap.
 const READER_PATIENCE: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A usual shard counts as at least `shard_bytes` divided by this, and as at least so many commands in a second. Less is worth no move.
+/// The median shard counts as at least `shard_bytes` divided by this, and `LEAST_RATE` commands per second. Less is not worth a move.
 const LEAST_BYTES_DIVISOR: u64 = 16;
 const LEAST_RATE: u64 = 1_000;
 
 /// What the leader of a shard tells about its need to split.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Gauge {
-    /// `None` while it is an estimate.
+    /// The shard's size. `None` while it is only an estimate.
     bytes: Option<u64>,
-    /// Its commands in a second. `None` while the leader is new.
+    /// The shard's commands per second. `None` while the leader is new.
     rate: Option<u64>,
     is_busy: bool,
     is_in_backup: bool,
@@ -93,12 +94,13 @@ pub(crate) async fn strays(shard: Arc<Shard>, from: Position, revision: u64) -> 
     shard.host.local.stores.budget.run(Class::Asked, search).await
 }
 
-/// The median ignores a few large keys or tags, which no split could divide. Without `bytes_max`, no size is too large.
+/// Whether the median shard exceeds `bytes_max`, if there is one. The median ignores a few large keys or tags, which no split could
+/// divide.
 fn is_too_large(gauges: &[Gauge], bytes_max: Option<u64>) -> bool {
     median(gauges.iter().map(|gauge| gauge.bytes)).zip(bytes_max).is_some_and(|(median, most)| median > most)
 }
 
-/// `None` if a value is unknown.
+/// The median, or `None` if any value is unknown.
 fn median(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     let mut values: Vec<u64> = values.collect::<Option<_>>()?;
     values.sort_unstable();
@@ -210,7 +212,7 @@ impl Splitter<'_> {
                             .await?
                     }
                 };
-                // A client may rename a stray before its turn, so only a whole search without any proves that none is left.
+                // A client may rename a stray before it is moved, so only a full search that finds no stray proves that none is left.
                 is_clean &= names.is_empty();
                 for name in names {
                     transactions::recall(self.shards, name).await?;

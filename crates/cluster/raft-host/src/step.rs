@@ -14,16 +14,16 @@ use slipring_service::ledger::{ShardWrites, TransactionId};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Step {
     pub(crate) id: TransactionId,
-    /// Its entry must not have an earlier time, so that the entries up to any time are a consistent state of all shards.
+    /// The earliest time for the step's entry, so that the entries up to any time are a consistent state of all shards.
     pub(crate) time_ms: u64,
-    /// The layout that its coordinator knew when the attempt began.
+    /// The epoch of the layout that the coordinator knew when the attempt began.
     pub(crate) epoch: u64,
     pub(crate) action: Action,
     /// The clients that wait for a change of keys which the transaction has locked here.
     pub(crate) waits: Vec<KeyWait>,
 }
 
-/// New variants must come at the end.
+/// What a step does. New variants must come at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
     /// Locks and reads. A `watched` key must not have changed after its revision.
@@ -58,7 +58,7 @@ pub(crate) enum StepAnswer {
     Changed(Error),
     /// The transaction has lost its locks, and cannot commit.
     Aborted,
-    /// The step has taken effect by this time. A flush has deleted so many keys.
+    /// The step has taken effect by `time_ms`. `deleted` counts the keys that a flush has deleted.
     Done { time_ms: u64, deleted: u64 },
 }
 
@@ -66,16 +66,16 @@ pub(crate) enum StepAnswer {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Reading {
     pub(crate) now_ms: u64,
-    /// It is so far behind the agreed time.
+    /// How far the shard's clock is behind the agreed time.
     pub(crate) lag_ms: u64,
 }
 
 /// What a coordinator tells a leader at each tick.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Notice {
-    /// It is still at work on these transactions.
+    /// The transactions that the coordinator is still running.
     pub(crate) running: Vec<TransactionId>,
-    /// All participants have stored the writes of these, by these times.
+    /// The transactions whose participants have all stored their writes, each with the time by which they had.
     pub(crate) finished: Vec<(TransactionId, u64)>,
 }
 
@@ -84,7 +84,7 @@ impl Step {
         Self { id, time_ms, epoch: 0, action, waits: Vec::new() }
     }
 
-    /// Its size, about.
+    /// The approximate size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let of_wanted = |wanted: &Wanted| match wanted {
             Wanted::Record(name) | Wanted::Header(name) | Wanted::Length(name) => 8 + name.len(),
@@ -103,7 +103,7 @@ impl Step {
 }
 
 impl Action {
-    /// Whether it precedes the decision. Only such a step stops at a fence, because the others must free the keys.
+    /// Whether the action precedes the decision. Only such a step stops at a fence, because the other steps must release locks.
     pub(crate) fn is_undecided(&self) -> bool {
         !matches!(self, Self::End { .. } | Self::Inquire)
     }

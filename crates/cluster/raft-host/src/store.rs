@@ -1,8 +1,9 @@
 //! The log and the state of a replica, as records of the disk engine.
 //!
-//! They are in a bucket of their own, with the number of the strong bucket and the highest bit set. The position of an entry has
-//! the shard in its top six bits, the splits of its bucket in the next three, and the index below. Index 0 has the records of the state. Each record is a byte of
-//! version, and then postcard. So all shards of a node share one sync, and their logs are encrypted and checked as all records are.
+//! They are in a bucket of their own, with the number of the strong bucket and the highest bit set. The position of an entry contains
+//! the shard in its top six bits, the splits of its bucket in the next three, and the index below. Index 0 holds the records of the
+//! state. Each record is a version byte followed by postcard data. So all shards of a node share one sync, and their logs are
+//! encrypted and checked as all records are.
 //!
 //! The engine keeps entries only in its WAL. [`Applied`] reaches the engine with the records, in the unlogged batch of a checkpoint, so
 //! a crash takes both back to the last flush.
@@ -43,7 +44,7 @@ pub(crate) struct State {
     pub(crate) vote: Vote,
     /// The voters at the applied entry.
     pub(crate) voters: Voters,
-    /// The records of this range do not fit the log, and must be fetched.
+    /// The records of this range do not match the log, and must be fetched.
     pub(crate) missing: Option<RangeInclusive<Position>>,
     /// Fetched records may be as new as the entry at this index.
     pub(crate) whole_at: u64,
@@ -75,12 +76,12 @@ impl Census {
     }
 }
 
-/// The part of the state that only a start reads. Logs of 0.1.2 lack it.
+/// The part of the state that is read only at startup. Logs of 0.1.2 lack it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Recovery {
-    /// A start applies the entries up to this one again. The only voter does not update it, because its whole log is committed.
+    /// Startup replays the entries up to this one. The only voter does not update it, because its whole log is committed.
     pub(crate) commit: EntryId,
-    /// So many torn tails of the WAL are known to have left this log without a gap in its committed entries.
+    /// The number of torn WAL tails that are known to have cost this log no committed entry.
     pub(crate) settled_tails: u64,
 }
 
@@ -97,7 +98,7 @@ pub(crate) struct Gap {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Split {
     pub(crate) base: Base,
-    /// They have only the note of the shard's clock.
+    /// Contains only the note of the shard's clock.
     pub(crate) notes: Notes,
 }
 
@@ -105,7 +106,7 @@ pub(crate) struct Split {
 #[derive(Clone, Copy)]
 pub(crate) struct Store {
     pub(crate) id: ShardId,
-    /// The number of its ancestors. They have the same numbers as other shards.
+    /// The number of the shard's ancestors. It keeps their logs apart from those of later shards with the same shard number.
     pub(crate) splits: u32,
 }
 
@@ -124,7 +125,7 @@ impl Store {
         (first.bucket, first.position..=last.position)
     }
 
-    /// As [`Store::places`], for all shards that have ever had its number.
+    /// As [`Store::places`], for all shards that have ever had this shard number.
     pub(crate) fn all_places(self) -> (BucketId, RangeInclusive<Position>) {
         let (bucket, first) = Self { splits: 0, ..self }.places();
         let (_, last) = Self { splits: (1 << SPLITS_BITS) - 1, ..self }.places();

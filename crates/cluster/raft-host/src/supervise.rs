@@ -19,7 +19,7 @@ use crate::shard::{Report, Shard, Slot};
 use crate::store::{Applied, Census, State};
 use crate::sync::not_synced;
 
-/// The rest after a failure.
+/// The backoff after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// Supervises the shard until it has retired, or until its bucket is deleted and its records are gone.
@@ -97,7 +97,7 @@ fn is_wanted(shard: &Shard, view: &View) -> bool {
     holders.is_some_and(|holders| holders.of(shard.host.local.me).is_some())
 }
 
-/// Begins the next generation. Records of an earlier one stay until pages replace them.
+/// Begins the next generation. Records of an earlier generation stay until fetched pages replace them.
 async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Error> {
     let (local, id, store) = (&shard.host.local, shard.id, shard.store);
     if !local.peering.may_serve() {
@@ -136,7 +136,7 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     shard.host.generations.set(id, Some(Note { generation, stage: Stage::Active }))
 }
 
-/// Begins the replica of a half where that of its parent has ended, and runs it.
+/// Begins the replica of a half where its parent's replica has ended, and runs it.
 async fn inherit(shard: &Shard, inheritance: &Inheritance) -> Result<(), Error> {
     let (local, generation) = (&shard.host.local, inheritance.generation);
     if !local.peering.may_serve() {
@@ -230,7 +230,7 @@ async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>)
         return end();
     }
     *lock(&shard.slot) = Slot::default();
-    // The halves rely on its changes, which a start could not repeat any more.
+    // The halves rely on the parent's changes, which a restart could no longer replay.
     host.local.stores.make_durable().await?;
     host.generations.set(id, Some(Note { generation, stage: Stage::Retired }))
 }
@@ -266,7 +266,7 @@ async fn sync(shard: &Shard) -> Result<(), Error> {
     synced.await.map_err(|_| not_synced())
 }
 
-/// Removes the log and the records of an ended replica. Returns `false` if the layout wants a new one first.
+/// Removes the log and the records of an ended replica. Returns `false` if the layout first asks for a new replica or splits the shard.
 async fn remove_records(shard: &Shard) -> Result<bool, Error> {
     let (local, id) = (&shard.host.local, shard.id);
     *lock(&shard.slot) = Slot::default();

@@ -16,8 +16,8 @@ pub(crate) enum SyncKind {
     Marked,
 }
 
-/// Brings the result of a sync to one replica. A replica that is opened again has a new one, so it never takes the sync of its
-/// predecessor for its own.
+/// Delivers the result of a sync to one replica. A reopened replica gets a new `PendingSync`, so it never mistakes its predecessor's
+/// sync for its own.
 #[derive(Clone, Default)]
 pub(crate) struct PendingSync(Arc<AtomicU8>);
 

@@ -36,7 +36,7 @@ use crate::shard::{BucketShards, Shard};
 use crate::step::{Step, StepAnswer};
 
 impl Step {
-    /// Queues it at once. The future only waits for the answer. `epoch` is as in [`Shard::submit`].
+    /// Queues the step at once. The future only waits for the answer. `epoch` is as in [`Shard::submit`].
     fn send(
         self,
         shard: &Shard,

@@ -22,14 +22,14 @@ use crate::message::{Body, ShardId};
 use crate::shard::Shard;
 use crate::sizes::ONE_ORDER_LEVEL;
 
-/// The engine's bucket for the saved lists, below those of the hints and the conflicts.
+/// The engine's bucket for the saved lists. Its id is just below those of the buckets for hints and conflicts.
 const SAVED_USES: BucketId = BucketId(u32::MAX - 2);
 /// The key of each list. The engine would take a record without a key for an entry of a log.
 const LIST: &[u8] = b"uses";
 /// The buckets that evict by uses together remember one key for this many bytes of memory. A key takes 20 to 40 bytes.
 const MEMORY_BYTES_PER_KEY: u64 = 1024;
 const KEYS_MAX: u64 = 8 * 1024 * 1024;
-/// The same for all other strong buckets, in which only `OBJECT` shows the uses.
+/// The bytes of memory per remembered key in all other strong buckets, where only `OBJECT` shows the uses.
 const MEMORY_BYTES_PER_SHOWN_KEY: u64 = 4096;
 const SHOWN_KEYS_MAX: u64 = 400 * 1024;
 /// The timer's ticks between two rounds of messages, and between two rounds of saving.

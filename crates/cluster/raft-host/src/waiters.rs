@@ -1,7 +1,8 @@
 //! Clients that wait for a change of keys, as the leader of their shard knows them.
 //!
-//! Waiters stay out of the log. A woken waiter sends an ordinary request, and every waiter does so once a second. So a wake-up that is
-//! lost costs only time. Until that request, or for a few ticks, no other client [may empty the key](AwaitedKeys).
+//! Waiters stay out of the log. A woken waiter sends an ordinary request, and every waiter does so once a second. So a lost wake-up
+//! costs only time. Until that request, or for a few ticks, no other client [may empty the key](AwaitedKeys).
+//! This is the waiter's *turn*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +11,9 @@ use slipring_replica::AwaitedKeys;
 use slipring_requests::{ClientMemory, Held};
 use slipring_service::keyspace::{Wait, Waiter};
 
-/// A waiter that has not asked again for so many ticks is gone.
+/// A waiter that has not asked again for this many ticks is gone.
 const LIFE_TICKS: u64 = 30;
-/// A key is left to a woken waiter for so many ticks.
+/// A key is reserved for a woken waiter for this many ticks.
 const TURN_TICKS: u64 = 3;
 /// The memory for one key of a waiter, besides its name. Most of it is a node of the key's set.
 const KEY_BYTES: usize = 600;
@@ -37,7 +38,7 @@ pub(crate) struct Waiters {
 #[derive(Default)]
 struct Turns {
     by_key: BTreeMap<Bytes, BTreeSet<Waiter>>,
-    /// The name of each one's key, and the tick of its wake-up.
+    /// For each waiter, the name of its key and the tick of its wake-up.
     all: BTreeMap<Waiter, (Bytes, u64)>,
     /// Whether the last turn at some key has ended.
     has_freed_key: bool,
@@ -76,7 +77,7 @@ impl Waiters {
         self.by_key.keys().next().map(|(name, _)| name.clone())
     }
 
-    /// A waiter without room gets no wake-up.
+    /// Registers a waiter. If the memory budget has no room for it, it gets no wake-up.
     pub(crate) fn add(&mut self, wait: Wait) {
         self.remove(&wait.waiter);
         self.turns.end(&wait.waiter);
@@ -92,8 +93,8 @@ impl Waiters {
         self.all.insert(wait.waiter, Entry { wait, tick: self.ticks, _memory: memory });
     }
 
-    /// Removes the waiters that a change of a key wakes: all that only read, and the oldest of the others if it can take data. Its own
-    /// change then wakes the next.
+    /// Removes the waiters that a change of a key wakes: all that only read, and the oldest exclusive waiter if the key has a value.
+    /// That waiter's own change then wakes the next.
     pub(crate) fn take_woken(&mut self, name: &Bytes, has_value: bool) -> Vec<Waiter> {
         let of = |is_exclusive| self.by_key.get(&(name.clone(), is_exclusive)).into_iter().flatten().copied();
         let woken: Vec<Waiter> = of(false).chain(of(true).take(has_value.into())).collect();
@@ -101,7 +102,7 @@ impl Waiters {
         woken
     }
 
-    /// Leaves a key to a waiter that its value has woken.
+    /// Reserves a key for a waiter that its new value has woken.
     pub(crate) fn begin_turn(&mut self, waiter: Waiter, name: &Bytes) {
         self.turns.all.insert(waiter, (name.clone(), self.ticks));
         self.turns.by_key.entry(name.clone()).or_default().insert(waiter);
@@ -112,7 +113,7 @@ impl Waiters {
         self.turns.end(waiter);
     }
 
-    /// Leaves a key to no waiter any more.
+    /// Ends all reservations of a key.
     pub(crate) fn end_turns_at(&mut self, name: &Bytes) {
         for waiter in self.turns.by_key.get(name).cloned().unwrap_or_default() {
             self.turns.end(&waiter);

@@ -18,7 +18,7 @@ pub(crate) struct WakeUps(Arc<Mutex<BTreeMap<u64, Waiting>>>);
 #[derive(Default)]
 struct Waiting {
     notify: Arc<Notify>,
-    /// Whether it waits in several shards. Each may wake it, but it takes data from only one.
+    /// Whether the client waits in several shards. Each may wake it, but it takes data from only one.
     is_spread: bool,
     /// The names of the keys whose wake-ups it may not have used. It passes these on when it leaves.
     unused: BTreeMap<Bytes, PassOn>,

@@ -28,7 +28,7 @@ pub(crate) use pages::{serve, serve_detailed};
 const WAIT: Duration = Duration::from_secs(1);
 /// The memory that counts for a watch, and for its question on the leader, besides the key.
 const WATCH_BYTES: usize = 2048;
-/// The rest while the shard has no leader.
+/// The backoff while the shard has no leader.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 
 /// The keys to watch, and the revision to begin after.
@@ -37,7 +37,7 @@ pub struct Watched {
     filter: Filter,
     after: Option<u64>,
     shard: Option<u8>,
-    /// The number of shards among which `shard` counts, if the caller follows splits itself.
+    /// The shard count to which `shard` refers, if the caller follows splits itself.
     among: Option<u8>,
     depth: Depth,
 }
@@ -55,13 +55,13 @@ pub(crate) enum Depth {
 pub struct Changed {
     /// The key.
     pub key: Bytes,
-    /// Its new value; `None` if it was deleted or has expired. That of a collection, such as a hash, is empty.
+    /// The new value; `None` if the key was deleted or has expired. The value of a collection, such as a hash, is empty.
     pub value: Option<Bytes>,
     /// The Unix time in milliseconds at which the value expires.
     pub expires_at: Option<u64>,
     /// The revision of the change. No other change of the shard has it.
     pub revision: u64,
-    /// Present if the watch has asked for it, unless the value tells all.
+    /// Present if the watch has asked for details, unless the value describes the whole change.
     #[doc(hidden)]
     #[serde(skip)]
     pub detail: Option<Box<Detail>>,
@@ -101,13 +101,13 @@ impl Watched {
         Self { after: Some(revision), ..self }
     }
 
-    /// Watches this shard. A prefix needs it if the bucket has several fixed shards, unless it contains a hash tag.
+    /// Watches this shard. A prefix needs a shard if the bucket has several fixed shards, unless the prefix contains a hash tag.
     #[must_use]
     pub fn in_shard(self, shard: u8) -> Self {
         Self { shard: Some(shard), ..self }
     }
 
-    /// Watches a shard of the time when the bucket had `shards`. The watch ends with [`Error::shard_split`] after its last change.
+    /// Watches a shard from the time when the shard count was `shards`. The watch ends with [`Error::shard_split`] after its last change.
     #[must_use]
     #[doc(hidden)]
     pub fn in_shard_of(self, shard: u8, shards: u8) -> Self {
@@ -128,7 +128,7 @@ impl Watched {
         Ok(())
     }
 
-    /// The shard with the keys, among this many. `slot` is the slot of all keys, if they have the same.
+    /// The shard that contains the keys, out of `shards`. `slot` is the hash slot of the keys, if they all share one.
     fn shard(&self, slot: Option<Slot>, shards: u8) -> Result<u8, Error> {
         let fixed = slot.map(|slot| slot.start().shard(shards)).or((shards == 1).then_some(0));
         let message = match (fixed, self.shard) {
@@ -233,7 +233,7 @@ impl Watch {
     }
 }
 
-/// Continues a watch of a prefix in the bucket's only shard, which has split since. A later revision would be that of any half.
+/// Continues a watch of a prefix in the bucket's only shard, which has split since. A later revision could belong to either half.
 async fn before_first_split(half: &Shard, watched: &Watched, after: u64) -> Result<Feed, Error> {
     if let Some(parent) = half.lineage.parent_shard().filter(|parent| parent.id.of == 1)
         && parent.last_mark().await?.is_some_and(|last| after <= last.revision)

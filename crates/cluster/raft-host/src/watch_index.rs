@@ -1,7 +1,7 @@
 //! The keys and prefixes that clients watch, each with the last entries that have changed it.
 //!
 //! The replica looks up each applied key once. So a write wakes only its own watchers, and the others skip its entry unread.
-//! A filter stays for a moment after its question, because its watcher will ask again.
+//! A filter stays for a moment after its last request, because its watcher will ask again.
 //!
 //! Invariant: a filter lists every entry that has a match after its floor. Dropping a filter costs only a search in the log.
 
@@ -13,11 +13,11 @@ use tokio::sync::watch::{Receiver, Sender};
 
 use crate::message::Filter;
 
-/// A filter lists so many entries.
+/// A filter lists at most this many entries.
 const MATCHES_MAX: usize = 8;
-/// A filter without a question stays for at least so many ticks.
+/// A filter stays for at least this many ticks after its last request.
 const LINGER_TICKS: u8 = 20;
-/// After so many bytes of new filters within that time, those without a question leave at once.
+/// Once new filters take this many bytes within `LINGER_TICKS`, all filters without a waiting request are dropped at once.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 /// The bytes that count for a filter besides its key.
 const FILTER_BYTES: usize = 512;
@@ -45,7 +45,7 @@ struct Matches {
 pub(crate) struct Skipped {
     /// No change up to this revision has a match.
     pub(crate) revision: u64,
-    /// Present if no applied entry is left to read. It changes with the next match.
+    /// Present if no applied entry is left to read. The receiver is notified at the next match.
     pub(crate) next_match: Option<Receiver<()>>,
 }
 

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::notes::Notes;
 use crate::voters::Voters;
 
-/// The bytes that count for an entry besides its changes.
+/// The bytes that [`Entry::size`] adds to an entry's changes and receipts.
 const ENTRY_BYTES: u64 = 64;
 
-/// Names one entry for good. Of two logs, the one with the greater last id is more complete.
+/// Identifies one entry permanently. Of two logs, the one with the greater last id is more up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EntryId {
     /// The term of the leader that made it.
@@ -22,7 +22,7 @@ pub struct EntryId {
     pub index: u64,
 }
 
-/// The numbers of a shard after an entry.
+/// The revision, time and size of a shard after an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
     /// The revision of the last change.
@@ -38,7 +38,7 @@ pub struct Totals {
 pub struct Entry {
     /// Its id.
     pub id: EntryId,
-    /// The numbers after it.
+    /// The totals of the shard after this entry.
     pub totals: Totals,
     /// Its content.
     pub body: Body,
@@ -49,13 +49,13 @@ pub struct Entry {
 pub enum Body {
     /// The first entry of a term.
     Empty,
-    /// New voters. They count as soon as a replica has the entry.
+    /// A new configuration. It takes effect as soon as a replica has appended the entry.
     Voters(Voters),
     /// The effects of some requests.
     Changes {
         /// The changed records.
         changes: Bytes,
-        /// All that changes no record.
+        /// The parts of the entry that change no record.
         notes: Notes,
     },
 }
@@ -65,7 +65,7 @@ pub enum Body {
 pub struct Base {
     /// The last entry before the log.
     pub id: EntryId,
-    /// The numbers after it.
+    /// The totals of the shard after that entry.
     pub totals: Totals,
     /// The voters after it.
     pub voters: Voters,
@@ -88,7 +88,7 @@ pub struct Log {
 }
 
 impl Entry {
-    /// About its bytes on disk and between nodes.
+    /// The approximate size of the entry on disk and between nodes, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         let Body::Changes { changes, notes } = &self.body else { return ENTRY_BYTES };
@@ -106,7 +106,7 @@ impl Log {
     /// Adds the next entry.
     ///
     /// # Panics
-    /// It is not the next one.
+    /// The entry's index does not follow the last index.
     pub fn push(&mut self, entry: &Entry) {
         let last = *self.last_head();
         assert_eq!(entry.id.index, last.id.index + 1, "a log has no gaps");
@@ -120,7 +120,7 @@ impl Log {
         }
     }
 
-    /// Makes the entry before the base the new base. `size` is that of the former base.
+    /// Makes the entry before the base the new base. `size` is the size of the former base entry.
     pub fn extend_back(&mut self, entry: &Entry, size: u64) {
         let end = self.first_head().end.wrapping_sub(size);
         self.heads.push_front(Head { id: entry.id, totals: entry.totals, end });
@@ -168,7 +168,7 @@ impl Log {
         &known.expect("a log has voters").1
     }
 
-    /// The last index with a revision up to this one. `None` if the base has a later one.
+    /// The last index whose revision is at most `revision`. `None` if the base has a later revision.
     #[must_use]
     pub fn last_up_to(&self, revision: u64) -> Option<u64> {
         let count = self.heads.partition_point(|head| head.totals.revision <= revision);

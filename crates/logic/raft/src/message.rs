@@ -22,14 +22,14 @@ pub enum Message {
     Vote {
         /// The candidate's last entry.
         last: EntryId,
-        /// Whether the candidate only asks if it would get the vote. So a node that was cut off ends no term.
+        /// Whether this is a pre-vote, which only asks if the candidate would win. So a node that was cut off ends no term.
         is_trial: bool,
     },
     /// The answer to `Vote`.
     Voted {
         /// Whether the candidate has the vote.
         is_granted: bool,
-        /// As in the question.
+        /// Whether the request was a pre-vote.
         is_trial: bool,
     },
     /// Entries of the leader, or a heartbeat.
@@ -40,25 +40,25 @@ pub enum Message {
         entries: Vec<Entry>,
         /// The leader's last committed index.
         commit: u64,
-        /// The leader's latest question whether it still leads.
+        /// The leader's latest heartbeat round, which confirms that it still leads.
         round: u64,
     },
     /// The answer to `Append` and `Restart`.
     Appended {
         /// Whether the follower had the previous entry.
         is_accepted: bool,
-        /// If it had, its log equals the leader's up to here. If not, the leader should try the entries after this one.
+        /// If accepted, the follower's log matches the leader's up to here. If not, the leader should retry after this index.
         index: u64,
-        /// Its log equals the leader's and is on disk up to here.
+        /// The follower's log matches the leader's and is on disk up to here.
         synced: u64,
-        /// The latest round that it has heard of.
+        /// The latest round that the follower has received.
         round: u64,
-        /// Its health.
+        /// The follower's health.
         health: Health,
     },
     /// The leader no longer has the entries that the follower lacks. The follower begins its log here, and fetches the records.
     Restart(Base),
-    /// The follower has all entries, and should begin an election at once.
+    /// Leadership transfer (`TimeoutNow`): the follower has all entries, and should begin an election at once.
     TakeOver,
     /// The sender still leads. Unlike an empty `Append`, it says nothing about the log, so it may overtake entries.
     Heartbeat {
@@ -79,7 +79,7 @@ pub enum Message {
     },
     /// The answer to `AskPromise`.
     Promised {
-        /// As in the question.
+        /// The `asked_at` of the request.
         asked_at: u64,
     },
     /// The leader has given up its lease for the rest of its term.
@@ -107,10 +107,10 @@ impl Message {
     }
 }
 
-/// The fitness of a replica.
+/// What a replica reports about its ability to store entries and to lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Whether it has all records. If not, its log counts for no write, and it leads only to pass the lead on.
+    /// Whether the replica has all records. If not, it counts towards no write quorum, and leads only to transfer leadership.
     pub is_whole: bool,
     /// Whether it can store entries.
     pub has_room: bool,
@@ -119,6 +119,6 @@ pub struct Health {
 }
 
 impl Health {
-    /// That of a replica without any trouble.
+    /// The health of a replica without any problem.
     pub const GOOD: Self = Self { is_whole: true, has_room: true, wants_lead: true };
 }

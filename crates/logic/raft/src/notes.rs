@@ -35,7 +35,7 @@ pub enum Control {
 /// What the next leader needs to continue the clock of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockNote {
-    /// Present until the leases have ended that a slow clock may have granted.
+    /// Present until all leases that a slow clock may have granted have ended.
     pub lag: Option<Lag>,
     /// The milliseconds by which the time of the entry is ahead of the clock.
     pub lead_ms: u64,
@@ -64,7 +64,7 @@ impl NewReceipts {
         postcard::to_extend(&(job, response), &mut self.0).expect("a receipt is plain data");
     }
 
-    /// Their size so far.
+    /// The encoded size of the receipts so far.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.len()
@@ -87,7 +87,7 @@ impl Receipts {
         })
     }
 
-    /// Their size.
+    /// The encoded size of the receipts.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.len()

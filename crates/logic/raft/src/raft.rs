@@ -35,11 +35,11 @@ use leader::Leading;
 pub use sleep::{NODE_HEARTBEAT_TICKS, Sleep};
 use timing::Timing;
 
-/// A follower begins an election after so many ticks without its leader, plus up to half as many. A leader steps down after as
+/// A follower begins an election after this many ticks without its leader, plus up to half as many. A leader steps down after this
 /// many ticks without a quorum. `Timing` extends both.
 const SILENT_TICKS: u32 = 10;
-/// Revisions continue at the time times this number if entries may be lost. No shard makes as many changes in a millisecond, so
-/// no fencing token is given twice.
+/// If entries may be lost, revisions continue at the Unix time in milliseconds multiplied by this number. No shard makes this many
+/// changes in a millisecond, so no fencing token is issued twice.
 const REVISIONS_PER_MS: u64 = 1000;
 
 /// The term of a replica, and its vote in it.
@@ -51,16 +51,16 @@ pub struct Vote {
     pub candidate: Option<Member>,
 }
 
-/// The wishes of the layout for a group.
+/// The target configuration of a group, as the cluster layout sets it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredVoters {
     /// The nodes that should vote. The first one should lead.
     pub target: Vec<NodeId>,
-    /// The epoch since which this is so.
+    /// The layout epoch in which this target was set.
     pub epoch: u64,
-    /// Whether the layout waits for voters with this epoch.
+    /// Whether a move is under way, which waits for a configuration with this epoch.
     pub is_moving: bool,
-    /// The nodes that the operator has given up.
+    /// The nodes that the operator has declared lost.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -112,7 +112,7 @@ pub enum Effect {
     Remove(RangeInclusive<u64>),
     /// Tell the operator that the leader lacks an entry that this replica has committed.
     ReportDivergence,
-    /// The log begins again after the entry that now counts as applied. The records do not fit it.
+    /// The log restarts after the entry that now counts as applied. The stored records no longer match the log.
     Restart {
         /// Remove all entries up to this index.
         last: u64,
@@ -148,7 +148,7 @@ pub struct Raft {
     /// The ticks until the next election.
     timer: u32,
     timing: Timing,
-    /// For so many ticks, the silence of other replicas does not count.
+    /// The remaining ticks during which silence does not count towards the election timeout.
     grace_ticks: u32,
     /// Whether the log begins at its base because an earlier entry is damaged.
     is_cut_by_damage: bool,
@@ -159,13 +159,13 @@ pub struct Raft {
     health: Health,
     time_ms: u64,
     uptime: Moment,
-    /// The uptime before which it casts no vote.
+    /// The uptime before which this replica casts no vote, because of a lease promise.
     promised_until: Moment,
     random: u64,
 }
 
 impl Raft {
-    /// A replica with its stored state. None of it counts as synced, because only the process may have ended.
+    /// Creates a replica from its stored state. None of it counts as synced: after a process crash, it may be only in the page cache.
     #[must_use]
     pub fn new(me: Member, (vote, log, applied): (Vote, Log, u64), seed: u64) -> Self {
         let mut raft = Self {
@@ -192,7 +192,7 @@ impl Raft {
             random: seed,
         };
         raft.absent.generations.insert(me.node, me.generation);
-        // A trial disturbs no leader, so the first one need not wait long.
+        // A pre-vote disturbs no leader, so the first pre-vote need not wait long.
         let is_first = raft.log.voters().members.first() == Some(&me);
         raft.timer = if is_first { 0 } else { raft.draw(3, 4) };
         raft
@@ -223,7 +223,7 @@ impl Raft {
         self.assert_invariants();
     }
 
-    /// Draws the conclusions from all inputs so far, and sends the messages that are due.
+    /// Counts the votes and acknowledgements received so far, and sends the messages that are due.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
         self.count_votes(effects);
         self.answer_leader(effects);
@@ -273,7 +273,7 @@ impl Raft {
         self.applied += 1;
     }
 
-    /// Notes that the replicas may need so many ticks for a large entry, and send nothing then.
+    /// Suspends the election timeout for `ticks`, because the replicas may need that long for a large entry and send nothing meanwhile.
     pub fn extend_election_timeout(&mut self, ticks: u32) {
         self.grace_ticks = self.grace_ticks.max(ticks);
     }
@@ -290,7 +290,8 @@ impl Raft {
         self.is_cut_by_damage = true;
     }
 
-    /// Whether its voters have no majority left. Only a look at all replicas can tell whether that is true of the group.
+    /// Whether the voters that this replica knows have lost their majority for good. Only a survey of all replicas can tell whether
+    /// the group has.
     #[must_use]
     pub fn is_stranded(&self) -> bool {
         self.log.voters().are_stranded(&self.absent)
@@ -302,7 +303,7 @@ impl Raft {
         self.commit = self.log.last().index;
     }
 
-    /// Makes this replica the only voter of a stranded group. Its log begins after `beyond`, so all others begin theirs again.
+    /// Makes this replica the only voter of a stranded group. Its log restarts after `beyond`, so all other replicas must resync.
     pub fn take_over_alone(&mut self, beyond: EntryId, revision: u64, effects: &mut Vec<Effect>) {
         let id = EntryId {
             term: beyond.term.max(self.vote.term) + 1,
@@ -323,19 +324,19 @@ impl Raft {
         self.me
     }
 
-    /// Its term and vote.
+    /// The current term and vote.
     #[must_use]
     pub fn vote(&self) -> Vote {
         self.vote
     }
 
-    /// The index of its log.
+    /// The in-memory index of the log.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// The last index that it knows to be committed.
+    /// The commit index.
     #[must_use]
     pub fn commit(&self) -> u64 {
         self.commit
@@ -348,7 +349,7 @@ impl Raft {
         self.log.at(self.applied).expect("the base is applied")
     }
 
-    /// The leader that it follows, or its own node.
+    /// The current leader, which may be this node.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
@@ -358,20 +359,20 @@ impl Raft {
         }
     }
 
-    /// Whether it votes.
+    /// Whether this replica is a voter.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.log.voters().members.contains(&self.me)
     }
 
-    /// Whether no other replica votes.
+    /// Whether this replica is the only voter.
     #[must_use]
     #[inline]
     pub fn is_only_voter(&self) -> bool {
         self.log.voters().members == [self.me]
     }
 
-    /// A message that only keeps its receivers from an election. The owner sends it while it is too busy for the machine.
+    /// A message that only keeps its receivers from starting an election. The owner sends it while it is too busy to run the machine.
     #[must_use]
     pub fn keepalive(&self) -> Option<(Vec<NodeId>, Envelope)> {
         let leader = self.leader()?;
@@ -488,7 +489,7 @@ impl Raft {
         }
     }
 
-    /// The timer goes on, so that a candidate that cannot win delays no other one.
+    /// A follower or candidate keeps its election timer, so that a candidate that cannot win delays no other candidate.
     fn step_down(&mut self) {
         if let Role::Leader(_) = self.role {
             self.timer = self.patience();
@@ -534,7 +535,7 @@ impl Raft {
         effects.push(Effect::Send { to, envelope: self.envelope(message), entries: None });
     }
 
-    /// One of `count` numbers from `least` on, by SplitMix64.
+    /// A pseudorandom number in `least..least + count`, from `SplitMix64`.
     fn draw(&mut self, least: u32, count: u32) -> u32 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random ^ self.random >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -19,14 +19,14 @@ pub struct Member {
 pub struct Voters {
     /// At most one for each node.
     pub members: Vec<Member>,
-    /// The epoch of the target at which this change was aimed. A leader with an older target changes nothing.
+    /// The layout epoch of the target that this configuration moves towards. A leader with an older target changes nothing.
     pub epoch: u64,
 }
 
 /// The members that will never answer again.
 #[derive(Debug, Default)]
 pub(crate) struct Absent {
-    /// The nodes that the operator has given up.
+    /// The nodes that the operator has declared lost.
     pub(crate) lost: BTreeSet<NodeId>,
     /// The latest generation that was heard of each node.
     pub(crate) generations: BTreeMap<NodeId, u64>,
@@ -57,13 +57,13 @@ impl Voters {
 
     /// Whether the voters that agree are a majority.
     ///
-    /// Absent voters still count against it. The others alone would meet every majority of these voters, but not one of later
-    /// voters that this replica has missed.
+    /// Absent voters still count in the total. A majority of the remaining voters would intersect every majority of this
+    /// configuration, but not every majority of a later configuration that this replica has missed.
     pub fn is_quorum(&self, agrees: impl Fn(&Member) -> bool) -> bool {
         self.count(agrees) >= self.majority()
     }
 
-    /// Whether no majority will ever answer again, and lost logs alone do not hide committed entries.
+    /// Whether no majority will ever answer again. It is false if a majority has merely lost its logs and is not declared lost.
     pub(crate) fn are_stranded(&self, absent: &Absent) -> bool {
         let has_only_ended =
             |member: &Member| absent.has_ended(member) && !absent.lost.contains(&member.node);

@@ -20,7 +20,7 @@ use crate::replica::{Replica, ReplicaContext, Tick};
 use crate::shard::{Shard, Slot};
 use crate::sync::{PendingSync, SyncKind};
 
-/// A tick takes no further shard after this time, because the first ones wait for its end.
+/// A tick takes no further shard after this time, because the shards already stepped wait for its end.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 /// A driver waits this long for a replica that a reader holds.
 const LOCK_PATIENCE: Duration = Duration::from_micros(200);
@@ -36,7 +36,7 @@ pub(super) enum Place {
 /// What the driver must do after a tick.
 #[derive(Default)]
 pub(super) struct Duties {
-    /// Present if there are `unsynced` replicas.
+    /// Present if `unsynced` is not empty.
     pub(super) sync_kind: Option<SyncKind>,
     pub(super) unsynced: Vec<(Arc<Shard>, PendingSync)>,
     pub(super) awaiting_spacing: Vec<Arc<Shard>>,
@@ -56,7 +56,7 @@ struct Stepping<'t> {
 
 pub(super) fn run(host: &ShardHost, shards: &[Arc<Shard>], place: Place, duties: &mut Duties) {
     host.metrics.ticks.inc();
-    // A shard that waits for its lock here must not get a view from before that wait.
+    // A shard in its own task may wait for its lock, so the view is taken only after that wait.
     let mut own_slot = shards.first().filter(|_| place == Place::OwnTask).map(|shard| lock(&shard.slot));
     let view = host.local.view();
     let outbox = RefCell::new(Outbox::new(&view));

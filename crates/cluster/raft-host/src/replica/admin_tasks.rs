@@ -13,7 +13,7 @@ pub(super) fn is_restoring(ctx: &ReplicaContext<'_>) -> bool {
     ctx.view.layout.backups().restores.get(&ctx.bucket.id).is_some_and(|restore| !restore.is_served)
 }
 
-/// A collection is broken until all its pages are there.
+/// Rejects requests during a restore, because a collection is broken until all its pages are there.
 #[inline]
 pub(super) fn check_not_restoring(ctx: &ReplicaContext<'_>) -> Result<(), Error> {
     if is_restoring(ctx) {
@@ -43,7 +43,7 @@ impl JobRunner<'_> {
                 ExpiredFields::Left => return Ok(Progress::Later),
                 ExpiredFields::None | ExpiredFields::Removed => (0, None),
             },
-            // The way back from a rewind only raises the revision.
+            // Undoing a rewind only raises the revision.
             AdminTask::Load { ref records, .. }
                 if !(is_restoring || records.is_empty() && ctx.view.layout.is_hidden(ctx.bucket.id)) =>
             {

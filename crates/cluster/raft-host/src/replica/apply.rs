@@ -15,23 +15,23 @@ use crate::job::{Answers, Job};
 use crate::queues::Proof;
 use crate::store::{Applied, State};
 
-/// One step applies about so many bytes, so that heartbeats go on.
+/// One step applies about this many bytes, so that heartbeats continue.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// The bytes of applied entries that stay in memory.
 const TAIL_BYTES: u64 = 128 * 1024;
-/// A log keeps at least so many bytes, also if its bucket has many shards.
+/// A log keeps at least this many bytes, also if its bucket has many shards.
 const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// On a full disk, the logs of a bucket keep only the disk's reserve divided by this.
 const RESERVE_SHARE: u64 = 16;
-/// A leader keeps up to so many bytes for a follower that is slow and still answers.
+/// A leader keeps up to this many bytes of its log for a follower that is slow but still answers.
 const LOG_BYTES_MAX: u64 = 4 * limits::SHARD_LOG_BYTES;
-/// A replica on a busy machine may apply only so many changes in a tick.
+/// The number of changes that a replica on a busy machine is assumed to apply in one tick.
 const CHANGES_PER_TICK: usize = 1000;
 /// The removal of a key with a usual name takes at least this many bytes.
 const CHANGE_BYTES_MIN: usize = 8;
-/// It may store only so many bytes in a tick. The election timeout covers the bytes of a usual message.
+/// The bytes that a replica on a busy machine is assumed to store in one tick. The election timeout already covers a usual message.
 const BYTES_PER_TICK: usize = 1024 * 1024;
-/// From this size on, an entry takes as long as a proposal may. Only then is it worth moving the other tasks to a cold thread.
+/// An entry that needs this many ticks takes as long as a proposal may. Only then is it worth moving the other tasks to a cold thread.
 const LONG_ENTRY_TICKS: u32 = 4;
 /// The most ticks by which a large entry delays the election after a leader has fallen silent.
 const ENTRY_TICKS_MAX: usize = 100;
@@ -54,7 +54,7 @@ fn log_bytes(ctx: &ReplicaContext<'_>) -> u64 {
     (limits::SHARD_LOG_BYTES / u64::from(ctx.shard.id.of)).max(LOG_BYTES_MIN)
 }
 
-/// The room of a log for before-images. It covers all edits that would still be there if each contained its whole string.
+/// The log space for before-images. It covers all edits that would still be in the log if each contained its whole string.
 pub(super) fn image_bytes_max(ctx: &ReplicaContext<'_>) -> u64 {
     log_bytes(ctx) + limits::TRANSACTION_BYTES_MAX as u64
 }
@@ -181,7 +181,8 @@ impl Replica {
         ctx.shard.watches.lock().note(revisions, changed_keys);
         self.note_applied_deletions(ctx, changes, entry.totals.revision);
         self.raft.note_applied();
-        // A later checkpoint would replace a newer vote with the one beside the voters. And the halves of a split need an empty table.
+        // A later checkpoint would overwrite a newer vote with the vote stored beside the voters. And the halves of a split need an
+        // empty table.
         let is_urgent = matches!(entry.body, Body::Voters(_)) || split.is_some();
         self.checkpoint_if_due(ctx, usage, is_urgent)?;
         if let Some(split) = split {
@@ -197,7 +198,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Compacts the log without a new entry. If the log itself has filled the disk, no write would bring one.
+    /// Compacts the log without a new entry. If the log itself has filled the disk, no write would produce an entry.
     fn shorten_log(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
         self.compact(ctx);
         let kept_from = self.raft.log().base().index;
@@ -214,14 +215,14 @@ impl Replica {
     }
 
     fn compact(&mut self, ctx: &ReplicaContext<'_>) {
-        // Slow followers need the split, and watches the entries before it.
+        // Slow followers need the split entry, and watches need the entries before it.
         if self.has_split() {
             return;
         }
         let (log, shards) = (self.raft.log(), u64::from(ctx.shard.id.of));
         let entries = ctx.shard.host.log_entries / shards;
         let bytes = log_bytes(ctx);
-        // Each pop adds an entry. So on a full disk, a log that may still grow would use up the room of the consumers.
+        // Each pop from a queue adds an entry. So on a full disk, a growing log would use up the space that consumers need.
         let bytes = match self.room_for_log(ctx) {
             // A before-image must not push the edits that need it out of the log.
             Room::Ample if self.last_images > log.base().index => bytes + image_bytes_max(ctx),

@@ -47,7 +47,7 @@ impl Replica {
         self.census = census;
     }
 
-    /// Takes unknown totals from the bucket, once that has counted whole and sound records.
+    /// Adopts the bucket's key counts if the totals are unknown, once the bucket has counted complete and undamaged records.
     pub(super) fn adopt_count(&mut self, ctx: &ReplicaContext<'_>) {
         if self.census.totals.is_some() || self.uncounted.is_some() || !self.is_readable() {
             return;

@@ -1,4 +1,4 @@
-//! Decides when the table of a replica gives its records to the engine.
+//! Decides when a replica's in-memory table writes its records to the engine.
 //!
 //! A later checkpoint stores a busy page less often. An earlier one frees memory and the log, and leaves less to replay.
 
@@ -12,11 +12,11 @@ use super::{Replica, ReplicaContext};
 
 /// An applied entry waits for a checkpoint until the first tick after this time.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// The same time in ticks.
+/// `AGE_MAX` in ticks.
 pub(super) const AGE_TICKS_MAX: u32 = 10;
 
 impl Replica {
-    /// Call it after each applied entry.
+    /// Checkpoints the table if that cannot wait. Call it after each applied entry.
     #[inline]
     pub(super) fn checkpoint_if_due(
         &mut self,
@@ -33,7 +33,7 @@ impl Replica {
         if is_due { self.checkpoint_table() } else { Ok(()) }
     }
 
-    /// Call it at each tick.
+    /// Checkpoints the table once its oldest change has reached `AGE_MAX`. Call it at each tick.
     pub(super) fn checkpoint_if_old(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
         if self.dirty_since.take_if(|since| ctx.tick.now.since(*since) >= AGE_MAX).is_some() {
             self.checkpoint_table()?;

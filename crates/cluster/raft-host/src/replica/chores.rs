@@ -16,7 +16,7 @@ use super::own_log::OwnLog;
 use super::recount::Recount;
 use super::upkeep::Upkeep;
 
-/// The lead of the agreed time over the time at which values may be dropped, in milliseconds.
+/// How far the agreed time is ahead of the time at which values may be dropped, in milliseconds.
 const DROP_MARGIN_MS: u64 = 2_000;
 
 pub(super) struct Chores {
@@ -66,16 +66,16 @@ impl Chores {
         let time = &ctx.local.peering.time;
         // Planted bug: a read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
         let expired_ms = match time.drop_ms().filter(|_| !planted("ExpireWithoutEntry")) {
-            // A clock that only this node believes must not remove values that no client asks for.
+            // A clock that no other node confirms must not remove values that no client asks for.
             None => 0,
-            // The time for dropping waits for a slow clock, which the shard's clock has left out.
+            // `drop_ms` is held back by a slow clock, which the shard's clock has already ruled out.
             Some(_) if time.judgement().is_disputed => now_ms,
             Some(drop_ms) => now_ms.min(drop_ms + DROP_MARGIN_MS),
         };
         let flush_position = self.upkeep.flush_position();
         self.upkeep.follow_fill(ctx.view.layout.is_being_filled(ctx.bucket.id), *ctx.range().start());
         let removed = self.upkeep.run(ctx.bucket, &ctx.range(), proposal, expired_ms);
-        // A piece without flushed keys or expired fields has no entry, whose commit would bring the next one.
+        // A pass that removes no flushed key or expired field makes no entry, so no commit would trigger the next pass.
         if self.upkeep.flush_position() != flush_position || self.upkeep.has_due_fields(expired_ms) {
             ctx.shard.wake_replica();
         }

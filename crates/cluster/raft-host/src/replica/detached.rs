@@ -1,4 +1,4 @@
-//! The detached nodes of a shard, as each replica notes them from its entries. So the next leader frees their pages at once.
+//! The detached nodes of collections in a shard. Each replica tracks them from its entries, so a new leader frees their pages at once.
 //!
 //! The list is only a hint. A replica that fetches its records misses some nodes, and the GC scan finds those.
 
@@ -11,7 +11,7 @@ use slipring_storage::Engine;
 
 use crate::store::Store;
 
-/// The list is one record, which each change of it rewrites.
+/// The most names in the list. The list is one record, which is rewritten at each change.
 const NAMES_MAX: usize = 1024;
 
 /// The stored list, without the nodes that a fetch has removed.

@@ -40,7 +40,7 @@ impl Replica {
         let throttle = if may_write { throttle(ctx, log.raft, &queues.writes) } else { Throttle::Open };
         let reads = if may_read { take(ctx, &mut queues.reads) } else { VecDeque::new() };
         drop(queues);
-        // Reads come first, because the orders of keys follow the proposal of the writes.
+        // Reads come first, because a proposal of writes updates the sorted indexes of cells before its commit.
         let mut has_run = !reads.is_empty();
         if has_run {
             let earlier = self.earlier(ctx, &reads);
@@ -108,7 +108,8 @@ impl Leader {
     }
 }
 
-/// A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
+/// Whether the step's view is still the latest. A job that arrived during a long step may rely on a later layout, such as the end of
+/// a restore.
 fn is_current(ctx: &ReplicaContext<'_>) -> bool {
     ctx.local.routing.load().epoch() == ctx.view.epoch()
 }
@@ -139,7 +140,7 @@ fn take_writes(ctx: &ReplicaContext<'_>, throttle: Throttle) -> VecDeque<Job> {
     taken
 }
 
-/// What the readers that save the log ask of the waiting writes now. The next tick asks again.
+/// How strongly the readers that save the log throttle the waiting writes now. The next tick checks again.
 fn throttle(ctx: &ReplicaContext<'_>, raft: &Raft, writes: &VecDeque<Job>) -> Throttle {
     let now = ctx.tick.now;
     let spares_writers = ctx.view.layout.schedule_options().no_throttle;

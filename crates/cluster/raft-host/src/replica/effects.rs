@@ -62,7 +62,7 @@ impl Replica {
         if has_restarted {
             tracing::info!(shard = %ctx.shard.id, "the log of a replica begins again, so it fetches all records");
             self.kept_from = self.raft.log().base().index;
-            // A log begins again only once all that it has applied is durable.
+            // A log restarts only once all applied changes are durable.
             assert!(
                 !self.table.is_dirty(),
                 "a later checkpoint would bring back the index of the former log"
@@ -120,7 +120,7 @@ impl Replica {
         {
             tracing::warn!(shard = %ctx.shard.id, index, "an applied entry is damaged, so the log begins after it");
             self.raft.skip_damage(index);
-            // A start could not apply it again.
+            // A restart could not replay the entry, so its changes must become durable.
             self.request_durability(ctx);
         }
         found.ok().flatten()

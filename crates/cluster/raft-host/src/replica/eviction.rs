@@ -3,8 +3,8 @@
 //! `evictor` chooses and removes keys, from the sample in `pool`. [`sizes`](crate::sizes) divides the work among the shards.
 //! This file ties them to the proposals and the ticks.
 //!
-//! Invariants: nobody hears of an eviction before its entry is applied. A shard that is unsure of its size counts too little, because
-//! no eviction can be taken back.
+//! Invariants: no client learns of an eviction before its entry is applied. A shard that is unsure of its size underestimates it,
+//! because an eviction cannot be undone.
 
 mod evictor;
 mod pool;
@@ -31,17 +31,17 @@ use evictor::{Evictor, Fill};
 
 /// A leader repeats an unchanged size after this time, for nodes that have missed it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// A shard counts as empty for the others once it has had a backlog of garbage at so many ticks in a row.
+/// A shard counts as empty for the others once it has had a backlog of garbage at this many ticks in a row.
 const BACKLOG_TICKS: u32 = 3;
 
 /// The state of a leader whose bucket has a limit.
 pub(super) struct Limiter {
     evictor: Evictor,
-    /// The last report that it has sent to the other nodes.
+    /// The last report sent to the other nodes.
     reported: Option<(SizeReport, Moment)>,
-    /// Whether the size may have changed since then.
+    /// Whether the size may have changed since the last report.
     has_news: bool,
-    /// The last ticks in a row at which it may have had a backlog of garbage.
+    /// The consecutive ticks at which the shard may have had a backlog of garbage.
     backlog_ticks: u32,
     /// The revision of the last flush mark that it has noted.
     flushed_until: u64,
@@ -64,7 +64,7 @@ impl Chores {
         if ctx.bucket.capture.check_unsealed().is_err() {
             return self.upkeep.hold_for_eviction(false);
         }
-        // Eviction waits for this search, so it must not take a tick for each piece.
+        // Eviction waits for a new leader's search for garbage, so that search must not take a tick for each piece.
         if self.upkeep.hurry_search() {
             ctx.shard.wake_replica();
         }
@@ -86,7 +86,7 @@ impl Replica {
             // An outdated size would make the shards that this node leads evict too much.
             let is_current =
                 self.raft.leader().is_some() && self.raft.applied().0.index >= ctx.shard.heard().index;
-            // So would the estimate with which a half begins.
+            // The estimated size with which a half begins would also make them evict too much.
             let is_new_half = ctx.view.layout.split_stage(ctx.shard.id.bucket) == Some(SplitStage::Doubled);
             if is_current && !is_new_half && limit_of(&ctx.view.layout, ctx.shard.id.bucket).is_some() {
                 host.sizes.assume(ctx.shard.id, bytes);
@@ -107,7 +107,7 @@ impl Replica {
             0 => limiter.evictor.report(bytes),
             // Most backlogs are gone in a moment, and the last report serves until then.
             1..BACKLOG_TICKS => return,
-            // All of it may be garbage, for which no other shard may evict. This one does not grow while its upkeep is behind.
+            // All its bytes may be garbage, for which no other shard may evict. This shard does not grow while its upkeep is behind.
             _ => SizeReport { size: ShardSize { bytes: 0, is_stuck }, bands: None },
         };
         let now = ctx.local.now();

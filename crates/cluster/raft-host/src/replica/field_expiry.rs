@@ -3,7 +3,8 @@
 //! A field has no record of its own, so the expiry times of records do not show it. The leader notes the earliest time of each hash
 //! instead: from the commands that set one, and from a search through the headers when it begins to lead.
 //!
-//! Invariant: after that search, each hash with a field that expires is noted with that time or an earlier one, or was dropped for a later search.
+//! Invariant: after that search, each hash with a field that expires is noted with that time or an earlier one, or was dropped for a
+//! later search.
 
 use bytes::Bytes;
 use slipring_model::{Error, Position, record_name};
@@ -14,7 +15,7 @@ use crate::deadlines::Deadlines;
 
 /// The most hashes that the leader of a shard notes. A later search finds the others.
 const HASHES_MAX: usize = if cfg!(test) { 64 } else { 16 * 1024 };
-/// One proposal opens at most this many hashes, and no further one once it has changed this many bytes.
+/// One proposal opens at most this many hashes, and stops once it has changed `CHANGED_BYTES_MAX`.
 const OPENED_MAX: usize = 256;
 const CHANGED_BYTES_MAX: usize = 1024 * 1024;
 /// A locked hash is tried again after this time.
@@ -28,7 +29,7 @@ pub(super) struct FieldExpiries(Deadlines);
 pub(super) enum ExpiredFields {
     None,
     Removed,
-    /// Some need a later proposal that takes changes.
+    /// Some expired fields remain for a later proposal that takes changes.
     Left,
 }
 
@@ -44,7 +45,7 @@ impl FieldExpiries {
         self.0.note(name, at_ms);
     }
 
-    /// Notes the true time of a hash, if it has one.
+    /// Reads the earliest field expiry of a hash, and notes it if there is one.
     ///
     /// # Errors
     /// A record is damaged.

@@ -22,22 +22,22 @@ use super::own_log::OwnLog;
 use super::{ReplicaContext, lock_waits};
 use crate::queues::ROUND_SPACING;
 
-/// No proposal begins while so many entries are in flight, or so many bytes.
+/// No proposal begins while this many entries, or `BYTES_MAX` bytes, are in flight.
 const ENTRIES_MAX: usize = 64;
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Nor does one begin behind an entry of this age. The majority may be gone, and a write that has not run can still be rejected.
+/// No proposal begins behind an entry of this age. The majority may be gone, and a write that has not run can still be rejected.
 const AGE_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(super) struct InFlight {
     entries: VecDeque<OwnEntry>,
-    /// It is on the table of the shard.
+    /// The workspace for proposals, on top of the shard's table.
     workspace: Workspace,
-    /// For reads while the pages in that table are ahead of the applied state.
+    /// The workspace for reads while the pages in the shard's table are ahead of the applied state.
     behind: Workspace,
     /// The locks after the last entry.
     pub(super) locks: Locks,
-    /// Whether the shard has, or has had, transactions across shards. The only one has them to prepare its split.
+    /// Whether the shard has, or has had, transactions across shards. A bucket's only shard has them while it prepares its split.
     pub(super) has_locks: bool,
     /// The revision of the last flush mark that the leader has proposed.
     pub(super) flushed_until: u64,
@@ -62,7 +62,7 @@ pub(super) struct PostCommit {
     pub(super) evicted: Vec<Bytes>,
     /// The events of the expired fields that it removes without a command.
     pub(super) events: Vec<KeyEvent>,
-    /// The keys whose cells it makes dead. A sweep judges by the stored headers, so it would find none before.
+    /// The keys whose cells the entry makes dead. A sweep judges by the stored headers, so it would find none before the entry is applied.
     pub(super) cleared: Vec<Position>,
     /// Whether it removes garbage.
     pub(super) has_upkeep: bool,
@@ -77,7 +77,7 @@ impl InFlight {
         self.entries.is_empty()
     }
 
-    /// Upkeep finds its work among the stored records, so it would find the work of such an entry again.
+    /// Whether an entry in flight removes garbage. Upkeep searches the stored records, so it would find that garbage again.
     pub(super) fn has_upkeep(&self) -> bool {
         self.entries.iter().any(|entry| entry.post_commit.has_upkeep)
     }
@@ -152,7 +152,7 @@ impl InFlight {
         self.entries.push_back(OwnEntry { id, began, post_commit });
     }
 
-    /// Ends the oldest entry, if that is the applied one. Another leader's entry may have taken its index, but then has another term.
+    /// Removes the oldest entry, if it is `applied`. Another leader's entry may have taken its index, but then has another term.
     pub(super) fn end(&mut self, applied: EntryId) -> Option<PostCommit> {
         self.entries.pop_front_if(|first| first.id == applied).map(|first| first.post_commit)
     }
@@ -186,7 +186,7 @@ impl InFlight {
     }
 }
 
-/// Returns whether the shard may have transactions across shards.
+/// Confines a proposal to this shard. Returns whether the shard may have transactions across shards.
 #[inline]
 fn confine(ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>) -> bool {
     proposal.confine_to(ctx.range());

@@ -33,7 +33,7 @@ use crate::message::{Body, Sum};
 use crate::queues::{Alarm, LeaderId, Proof};
 use crate::waiters::Waiters;
 
-/// A bucket compares one page in so many ticks.
+/// A bucket compares one page with its followers, by checksum, once in this many ticks.
 const TICKS_PER_SUM: u32 = 10;
 
 pub(super) struct Leader {
@@ -44,13 +44,13 @@ pub(super) struct Leader {
     pub(super) ledger: Ledger,
     pub(super) chores: Chores,
     pub(super) has_proposed_split: bool,
-    /// The position of the next sum.
+    /// The position at which the next checksum begins.
     compared: Position,
-    /// Whether the last sum has reached the end of the shard, and no entry has followed it.
+    /// Whether the last checksum has reached the end of the shard, and no entry has followed it.
     pub(super) has_compared_all: bool,
     pub(super) waiters: Waiters,
     pub(super) observer: Option<Box<dyn LeadObserver>>,
-    /// The ticks since the last sum.
+    /// The ticks since the last checksum.
     ticks: u32,
 }
 
@@ -149,10 +149,10 @@ impl Replica {
             return;
         }
         leader.ticks = 0;
-        // The scan would do this too, and it meets the same error. But counts of instructions leave out the scan.
+        // The scan below would checkpoint too, and meets the same error. But instruction counts leave out the scan.
         drop(self.table.checkpoint());
         let (from, range) = (leader.compared, ctx.range());
-        // The bucket notes damage, and this replica repairs it once another one leads.
+        // The bucket notes the damage, and this replica repairs it once another replica leads.
         let Ok(page) = ctx.bucket.brief_page(from..=*range.end()) else {
             return leader.compared = *range.start();
         };

@@ -1,6 +1,7 @@
 //! The transactions across shards that a leader knows: those with locks, and those in the [ledger](slipring_service::ledger).
 //!
-//! A coordinator names its transactions at each tick. The leader frees the locks of a silent one, and has its node settle the rest.
+//! A coordinator names its transactions at each tick. If it falls silent, the leader frees the locks of running transactions, and its
+//! node settles the prepared and committed ones.
 //!
 //! Invariant: each line of the ledger after the leader's last entry has its transaction here.
 
@@ -17,15 +18,16 @@ use super::ReplicaContext;
 use crate::coordinated::Orphan;
 use crate::step::Notice;
 
-/// A transaction loses its locks, or is settled, after so many ticks without a word of its coordinator.
+/// A transaction loses its locks, or is settled, after this many ticks without a notice from its coordinator.
 const SILENT_TICKS: u32 = 5;
-/// A decision holds no key, so it waits longer for the coordinator.
+/// The timeout for a committed transaction. Its decision locks no key, so it waits longer for the coordinator.
 const DECISION_TICKS: u32 = 20;
-/// An orphan that is still there is settled again after so many ticks.
+/// An orphan that is still there is settled again after this many ticks.
 const SETTLE_AGAIN_TICKS: u32 = 10;
-/// Moved bytes count so many ticks after their transaction has left the ledger. By then, their old shard has reported their loss.
+/// Moved bytes count against the size limit this many ticks after their transaction has left the ledger. By then, their old shard has
+/// reported its smaller size.
 const ARRIVAL_TICKS: u32 = 10;
-/// The log of an unsafe recovery names so many keys of each transaction.
+/// An unsafe recovery logs at most this many keys of each transaction.
 const NAMED_KEYS_MAX: usize = 16;
 
 #[derive(Default)]
@@ -34,17 +36,17 @@ pub(super) struct Ledger {
     known: BTreeMap<TransactionId, Known>,
     free_lines: BTreeSet<u64>,
     line_count: u64,
-    /// The number of its [`Line::Uncounted`].
+    /// The line number of the ledger's [`Line::Uncounted`].
     uncounted: Option<u64>,
     /// The decisions that no participant needs any more.
     finished: Vec<TransactionId>,
-    /// The last of those participants has stored its writes by this time.
+    /// The time by which the last participant of the `finished` transactions has stored its writes.
     finished_ms: u64,
     /// The objects into which transactions have staged pages. A new leader searches for abandoned ones.
     staged: BTreeSet<Bytes>,
     /// The data that transactions have moved here, while its old place may still count against the size limit.
     arrivals: BTreeMap<TransactionId, Arrival>,
-    /// The sum of their bytes.
+    /// The sum of the bytes in `arrivals`.
     arrived_bytes: u64,
 }
 
@@ -80,7 +82,7 @@ impl Ledger {
     /// Reads the ledger of a new leader, and locks the keys of its prepared transactions.
     ///
     /// # Errors
-    /// A line cannot be read, and another replica may have it.
+    /// A line is unreadable, and another replica may have an intact copy.
     pub(super) fn load(
         ctx: &ReplicaContext<'_>,
         is_only_voter: bool,
@@ -175,7 +177,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Gives the half from a position on its part of the prepared writes. Decisions stay in the lower half, which has their anchor.
+    /// Gives the upper half, which begins at `upper_start`, its part of the prepared writes. Decisions stay in the lower half, which
+    /// contains their anchor.
     ///
     /// # Errors
     /// A line is damaged. The ledger is as before, and the proposal must be dropped.
@@ -209,7 +212,7 @@ impl Ledger {
         );
     }
 
-    /// Notes that a transaction has stored so many bytes which the bucket has had in another place.
+    /// Notes that a transaction has stored `bytes` here that it has moved from elsewhere in the bucket.
     pub(super) fn note_arrival(&mut self, id: TransactionId, bytes: u64) {
         if bytes > 0 {
             self.arrivals.entry(id).or_default().bytes += bytes;
@@ -240,7 +243,7 @@ impl Ledger {
         }
     }
 
-    /// The least time of an entry with [`Ledger::remove_finished`]. A restore needs a decision until its writes are stored.
+    /// The earliest time for an entry that includes [`Ledger::remove_finished`]. A restore needs a decision until its writes are stored.
     pub(super) fn finished_ms(&self) -> u64 {
         if self.finished.is_empty() { 0 } else { self.finished_ms }
     }

@@ -1,8 +1,8 @@
 //! Requests that may run for long, such as scripts.
 //!
-//! Such a request first runs like any other. If it needs more than a moment, its shard leaves the driver. The request begins again
-//! on a thread without other tasks, and the timer sends the heartbeats. The first attempt has had no effect, because changes join the proposal only at the end.
-//! A request that names many keys has no first attempt.
+//! Such a request first runs like any other. If it needs more than `MOMENT`, its shard leaves the driver. The request begins again on
+//! a thread without other tasks, and the timer sends the heartbeats. The first attempt has had no effect, because changes join the
+//! proposal only at the end. A request that names many keys has no first attempt.
 //!
 //! A long run does not count against the time of the jobs that have begun, and the timer tells their senders to keep waiting. The
 //! other jobs wait for its first five seconds, and are then rejected at their deadlines.
@@ -23,27 +23,27 @@ use crate::message::Body;
 use crate::queues::{Keepalive, LeaderId, LongRun};
 use crate::shard::Shard;
 
-/// The time of the first attempt.
+/// The time limit of the first attempt.
 const MOMENT: Duration = Duration::from_millis(5);
-/// A step may take so long, besides the time of its long requests. After that the disk may hang, and another replica should lead.
+/// A step may take this long, besides the time of its long requests. After that the disk may be hung, and another replica should lead.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
 /// Redis lets clients wait this long for a script, before it answers `BUSY`.
 const BUSY_AFTER: Duration = Duration::from_secs(5);
 /// The most time that the commit of a long request gets, besides the request timeout.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
-/// A node that stops ends a longer request, so that it can transfer its leadership.
+/// A node that is stopping aborts a request that has run this long, so that it can transfer its leadership.
 pub(crate) const STOP_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The start of a long run.
 #[derive(Clone, Copy)]
 pub(super) struct Start {
     at: Moment,
-    /// The number of the node's stalls until then.
+    /// The node's stall count at the start.
     stalls: u64,
 }
 
-/// Fails once a moment has passed since `began`.
+/// Fails once `MOMENT` has passed since `began`.
 pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error> {
     match local.now().since(began) < MOMENT {
         true => Ok(()),
@@ -54,7 +54,7 @@ pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error
 }
 
 impl Replica {
-    /// Lets the timer speak for this replica, in case the step takes long.
+    /// Lets the timer send heartbeats on behalf of this replica, in case the step takes long.
     pub(super) fn renew_keepalive(&mut self, ctx: &ReplicaContext<'_>, has_ticked: bool) {
         let leader = self.raft.leader().map(|node| LeaderId { node, term: self.raft.vote().term });
         if std::mem::replace(&mut self.keepalive_leader, leader) == leader && !has_ticked {
@@ -68,7 +68,7 @@ impl Replica {
         });
     }
 
-    /// Ends a step. If it had a long request, the jobs that have run get its time back, and more time for its large entry.
+    /// Ends a step. After a long request, extends the deadlines of jobs by its duration, plus time to commit its large entry.
     pub(crate) fn end_long_run(&mut self, ctx: &ReplicaContext<'_>) {
         let Some(start) = self.long_run.take() else { return };
         let local = ctx.local;
@@ -78,7 +78,7 @@ impl Replica {
         if let Some(keepalive) = &mut queues.keepalive {
             keepalive.until = now.after(GRACE);
         }
-        // During a stall, a client may have given up and written newer values. The rest of its pipeline must stay late.
+        // During a stall, a client may have given up and written newer values. So the rest of its pipeline must still time out.
         let stalls = &local.peering.stalls;
         if stalls.is_waking(now) || stalls.count() != start.stalls {
             return;
@@ -95,7 +95,7 @@ impl Replica {
     }
 }
 
-/// Calls `run` once or twice, with the check of its time. Returns `None` if the shard must leave its driver first.
+/// Calls `run` once or twice, with a function that checks its time limit. Returns `None` if the shard must leave its driver first.
 pub(super) fn run_long<'b>(
     ctx: &ReplicaContext<'_>,
     batch: &mut JobBatch<'_>,
@@ -163,7 +163,7 @@ pub(super) fn run_apart<R>(
     Some(block_in_place(run))
 }
 
-/// Stores or sends entries of so many bytes. For large ones, the timer must run meanwhile and send the heartbeats.
+/// Runs `copy`, which stores or sends `bytes` of entries. For large entries, the timer must run meanwhile and send the heartbeats.
 #[inline]
 pub(super) fn copy_entries<R>(ctx: &ReplicaContext<'_>, bytes: u64, copy: impl FnOnce() -> R) -> R {
     if bytes < LARGE_BYTES as u64 || is_crowded() {

@@ -8,15 +8,15 @@ use slipring_requests::Held;
 
 use super::{Replica, ReplicaContext};
 
-/// The memory of one entry in the index of a log, and in that of the WAL.
+/// The memory that one entry takes in the log's index and in the WAL's index.
 pub(super) const INDEX_ENTRY_BYTES: u64 = 128;
 
 /// An entry is copied into a batch for the store, and into messages.
 const COPIES_OF_ENTRY: usize = 2;
-/// The clean pages in the tables of all shards take at most their pool divided by this, and each at most so many bytes.
+/// The clean pages of all shards' tables take at most their pool divided by this, and at most `PAGE_CACHE_BYTES_MAX` for each shard.
 const PAGE_CACHE_SHARE: usize = 4;
 const PAGE_CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The same for their dirty rows.
+/// The dirty rows of a table take at most their pool divided by this, and at most `TABLE_BYTES_MAX`.
 const TABLE_SHARE: usize = 4;
 const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -24,7 +24,7 @@ const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(super) struct LogMemory {
     /// The index, the applied entries, and the dirty and the cached rows of the table.
     history: Held,
-    /// The other entries belong to running requests. A large one must not shorten the history of all shards.
+    /// The entries that are not applied belong to running requests. A large request must not shorten the history of all shards.
     unapplied: Held,
 }
 
@@ -36,7 +36,7 @@ impl LogMemory {
 }
 
 impl Replica {
-    /// Reports the memory of this replica. An entry exists whether there is room or not, but the next large request finds less.
+    /// Reports the memory of this replica. An entry counts even if it exceeds the budget, and the next large request then finds less room.
     pub(super) fn count_memory(&mut self) {
         let log = self.raft.log();
         let applied = self.raft.applied().0.index;
@@ -74,7 +74,7 @@ pub(super) fn table_bytes_max(ctx: &ReplicaContext<'_>, share: usize) -> usize {
     bytes.min(TABLE_BYTES_MAX)
 }
 
-/// The bytes that the tables of all shards may have at the same time, each.
+/// The bytes of dirty rows that each table may hold if all shards are busy at once.
 pub(super) fn table_share(ctx: &ReplicaContext<'_>) -> usize {
     bytes_of_one_shard(ctx) / TABLE_SHARE
 }

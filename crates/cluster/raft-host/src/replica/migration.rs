@@ -1,7 +1,7 @@
 //! A leader brings the records of earlier releases into the present format, one step in each proposal with upkeep.
 //!
-//! Each replica notes the range that it has yet to examine, and works it off when it leads. It reads only the keys of what another
-//! leader has migrated.
+//! Each replica notes the range that it has yet to examine, and migrates it when it leads. Where another leader has already migrated,
+//! it reads only the keys.
 
 use std::ops::RangeInclusive;
 
@@ -70,7 +70,7 @@ pub(super) fn migrate(
         });
     }
     if !step.lacks_room {
-        // A step without changes has no entry, whose commit would bring the next one.
+        // A step without changes makes no entry, so no commit would trigger the next step.
         ctx.shard.wake_replica();
     }
     !step.lacks_room

@@ -1,6 +1,7 @@
 //! The TTLs that a leader has set while its node doubts its clock.
 //!
-//! A wrong clock would remove older values early, so they wait. A new TTL begins and ends on the same clock, so it need not.
+//! A wrong clock would remove older values early, so their removal waits. A new TTL begins and ends on the same clock, so it need not
+//! wait.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,7 @@ impl Deadline {
 }
 
 impl NewTtls {
-    /// For a bucket with so many shards.
+    /// Creates the list for one shard. `shards` is the bucket's shard count.
     pub(super) fn new(shards: u8) -> Self {
         Self {
             deadlines: BTreeSet::new(),

@@ -54,7 +54,7 @@ impl Replica {
             raft.skip_damage(0);
         }
         raft.set_uptime(ctx.local.peering.time.uptime());
-        // The layout does not tell whether the bucket had leases a moment ago. But a new group has had none.
+        // The layout does not tell whether the bucket used leases a moment ago. But a new group has had no lease.
         if inheritance.is_none() {
             raft.assume_promise();
         }
@@ -122,12 +122,12 @@ impl Replica {
     }
 }
 
-/// Puts a replica in doubt if its log may have lost entries since it has settled this many torn tails.
+/// Puts a replica in doubt if its log may have lost entries. `settled_tails` counts the torn WAL tails that it has already ruled out.
 fn doubt_log(ctx: &ReplicaContext<'_>, raft: &mut Raft, mut settled_tails: u64) -> Result<(), Error> {
     let disk = ctx.disk();
     let copy = CopyRecord::read(&ctx.local.stores.meta).map_err(stored)?;
     match copy.filter(|copy| settled_tails < copy.torn_tails && copy.may_have_had(ctx.bucket.id)) {
-        // The copying has counted as one tail.
+        // Making the copy has counted as one torn tail.
         Some(copy) if copy.is_trusted => settled_tails += 1,
         Some(_) => {
             raft.doubt_copy();
@@ -135,7 +135,7 @@ fn doubt_log(ctx: &ReplicaContext<'_>, raft: &mut Raft, mut settled_tails: u64) 
         }
         None => {}
     }
-    // The engine knows the buckets of its last torn tail only. A doubt from an earlier one remains.
+    // The engine knows the affected buckets only for its last torn tail. A doubt from an earlier torn tail remains.
     let is_spared = disk.torn_tails().checked_sub(1) == Some(settled_tails)
         && disk.last_torn_tail_spares(ctx.shard.store.places().0);
     if settled_tails != disk.torn_tails() && !is_spared {

@@ -1,4 +1,4 @@
-//! What a leader borrows from its replica, so that its own state stays apart from that of every role.
+//! What a leader borrows from its replica, so that the leader's state stays apart from the state that every role has.
 
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,7 @@
 //! Pages of records: the one way in which a replica gets records that its log cannot give it.
 //!
-//! A new replica, one that has fallen out of the leader's log, a damaged record and a range that differs are all mended so. The
-//! replica goes on to follow the log while it fetches, and it continues after a restart or with another leader.
+//! Pages repair a new replica, a replica that has fallen out of the leader's log, a damaged record and a range that differs. The
+//! replica keeps following the log while it fetches, and the fetch continues after a restart or with another leader.
 //!
 //! Invariant: a page is stored only if it is not older than the replica's applied entry. Applying entries again on a newer page
 //! ends in the same state, because a splice skips a newer record, and a whole record takes it back to where the later splices apply.
@@ -21,7 +21,7 @@ use super::{Replica, ReplicaContext};
 use crate::message::{Page, Sum};
 use crate::store::{Gap, State};
 
-/// A replica waits so many ticks for a page before it applies entries again.
+/// A replica waits this many ticks for a page before it applies entries again.
 pub(super) const PAUSE_TICKS: u8 = 5;
 /// The pause doubles up to this length while pages arrive too late, as on a narrow link.
 const PAUSE_TICKS_MAX: u8 = 80;
@@ -39,7 +39,7 @@ impl Replica {
         Some((leader, range, self.raft.applied().0.index))
     }
 
-    /// Stores the page for a range, if one has come. Returns whether it has.
+    /// Stores the page for a range, if one has arrived. Returns whether it was stored.
     pub(crate) fn end_page(
         &mut self,
         ctx: &ReplicaContext<'_>,
@@ -150,7 +150,7 @@ impl Replica {
         applied.inspect_err(|error| self.failure = Some(error.clone()))
     }
 
-    /// Makes this replica the only voter, with the records that it has. A flush of the engine must have followed [`Replica::commit_alone`].
+    /// Makes this replica the only voter, with its present records. An engine flush must have followed [`Replica::commit_alone`].
     pub(crate) fn take_over_alone(
         &mut self,
         ctx: &ReplicaContext<'_>,
@@ -199,14 +199,14 @@ impl Replica {
         self.missing.clone().or_else(|| self.differing.clone()).or_else(damaged).filter(|_| !self.has_split())
     }
 
-    /// Notes that the records of a range do not fit the log.
+    /// Marks a range as missing, because its records do not match the log.
     pub(super) fn lose(&mut self, ctx: &ReplicaContext<'_>, range: RangeInclusive<Position>) {
         self.missing = Some(hull(self.missing.take(), range));
         self.is_state_changed = true;
         self.examine(ctx);
     }
 
-    /// Compares the records with the leader's sum, if that belongs to the applied entry.
+    /// Compares the records with the leader's checksum, if the checksum belongs to the applied entry.
     pub(super) fn compare(&mut self, ctx: &ReplicaContext<'_>) {
         let applied = self.raft.applied().0.index;
         let Some(Sum { applied: at, from, to, sum }) = self.sum.take_if(|sum| sum.applied <= applied) else {

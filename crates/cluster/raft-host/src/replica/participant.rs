@@ -27,7 +27,7 @@ pub(super) enum Stepped {
     Provisional(StepAnswer),
     /// After the commit of its entry, or as a read.
     Confirmed(StepAnswer),
-    /// It needs a later proposal.
+    /// The step must run again in a later proposal.
     Later,
 }
 
@@ -80,7 +80,7 @@ impl JobRunner<'_> {
                 let Some(found) = proposal.answer(wanted, &judged, &ctx.range())? else {
                     return Ok(Stepped::Later);
                 };
-                // From that version on, the coordinator tells which keys its commands have used.
+                // From `ONE_ORDER_LEVEL` on, the coordinator reports which keys its commands have used.
                 if !ctx.view.layout.has_used(ONE_ORDER_LEVEL) {
                     note_uses(ctx, &found, proposal.now_ms());
                 }
@@ -162,7 +162,7 @@ impl JobRunner<'_> {
                 }
             },
         };
-        // They come before any further change of their keys, so they miss no wake-up.
+        // The waits are registered before any further change of their keys, so they miss no wake-up.
         proposal.note_waits(step.waits.iter().map(|wait| Wait {
             waiter: wait.waiter,
             names: wait.names.clone(),
@@ -185,7 +185,7 @@ fn note_uses(ctx: &ReplicaContext<'_>, answers: &[Found], now_ms: u64) {
     }
 }
 
-/// Returns the number of flushed keys.
+/// Stores the writes of a transaction. Returns the number of flushed keys.
 fn store(
     ctx: &ReplicaContext<'_>,
     id: TransactionId,

@@ -51,7 +51,7 @@ struct NewEntry {
 }
 
 impl Leader {
-    /// Runs writes, and appends their entry. Returns the proof that those which are done must wait for.
+    /// Runs writes, and appends their entry. Returns the proof that the finished jobs must wait for.
     pub(super) fn propose(
         &mut self,
         ctx: &ReplicaContext<'_>,
@@ -146,7 +146,7 @@ impl Leader {
         let clock = self.time.note(&proposed, now_ms, totals.time_ms);
         let Proposed { changes, revision, growth, expired, evicted, events, cleared, before_images, .. } =
             proposed;
-        // They change nothing, so a later leader may keep them without the entry that follows.
+        // Before-images change nothing, so a later leader may keep them without the entry that follows.
         for changes in before_images {
             let notes = Notes { clock, ..Notes::default() };
             self.append_entry(
@@ -205,11 +205,11 @@ fn passes_time(ctx: &ReplicaContext<'_>, done: &[Job], last_ms: u64, time_ms: u6
         return false;
     }
     ctx.shard.host.seen_time.note(ctx.local, time_ms);
-    // The entry binds later leaders too. Only transactions are worth a backup that fails on a full disk.
+    // The entry binds later leaders too. On a full disk, only a bucket with transactions across shards is worth a failed backup.
     ctx.shard.id.of > 1 || ctx.disk().room(0) == Room::Ample && ctx.room_of_others() == Room::Ample
 }
 
-/// The least time that the entry of these jobs needs.
+/// The earliest time that the entry of these jobs may have.
 fn least_time_ms(jobs: &VecDeque<Job>) -> u64 {
     let of_job = |job: &Job| match &job.task {
         Task::Step { step, .. } => step.time_ms,

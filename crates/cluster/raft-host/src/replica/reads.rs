@@ -23,7 +23,7 @@ use crate::message::AdminTask;
 use crate::queues::Proof;
 
 impl Replica {
-    /// Whether it led without the need for a round at its last reading of the clock.
+    /// Whether this replica could confirm reads without a round when it last read the clock.
     #[inline]
     pub(crate) fn may_read_at_once(&self) -> bool {
         self.leader.is_some()
@@ -34,7 +34,7 @@ impl Replica {
 
     /// Runs the first reads of a pipeline outside of a step. Returns `false` if they must become a job instead.
     pub(crate) fn read_at_once(&mut self, ctx: &ReplicaContext<'_>, pipeline: &mut Pipeline) -> bool {
-        // A step first follows a new layout, and a job has the answers for the rare states of its bucket.
+        // A new layout needs a step first, and only the path of jobs handles the rare states of a bucket.
         let is_usual = self.epoch == ctx.view.epoch()
             && ctx.known.shards == Some(ctx.shard.id.of)
             && ctx.local.peering.may_serve()
@@ -60,7 +60,7 @@ impl Replica {
 }
 
 impl Leader {
-    /// Runs jobs that only read. Returns the proof that those which are done must wait for.
+    /// Runs jobs that only read. Returns the proof that the finished jobs must wait for.
     pub(super) fn read(
         &mut self,
         ctx: &ReplicaContext<'_>,

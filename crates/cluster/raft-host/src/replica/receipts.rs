@@ -1,5 +1,5 @@
-//! Receipts: an entry names the forwarded writes that it has, with their responses. So a write that is repeated after an election runs
-//! only once.
+//! Receipts: an entry names the forwarded writes that it contains, with their responses. So a write that is repeated after an
+//! election runs only once.
 //!
 //! A leader looks for receipts only in earlier terms. They are final, because its own first entry is committed.
 
@@ -15,7 +15,7 @@ use crate::message::Doubt;
 
 /// A larger response is left out. If its write is repeated, the client hears that the outcome is unknown.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
-/// A leader reads at most so many bytes of its log for the repeated writes of a proposal.
+/// A leader reads at most this many bytes of its log for the repeated writes of a proposal.
 const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The receipts in the last entries of earlier terms.
@@ -31,7 +31,7 @@ pub(super) fn add(receipts: &mut NewReceipts, id: JobId, response: Option<&[u8]>
 }
 
 impl Replica {
-    /// Reads the entries in which earlier attempts of these jobs may be. Returns `None` if no job has had one.
+    /// Reads the entries that may contain earlier attempts of these jobs. Returns `None` if no job had an earlier attempt.
     #[inline]
     pub(super) fn earlier(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> Option<Earlier> {
         jobs.iter().any(|job| job.doubt.is_some()).then(|| self.search_receipts(ctx, jobs))

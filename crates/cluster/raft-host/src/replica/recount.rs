@@ -22,7 +22,7 @@ impl Recount {
         Self { next: start, bytes: 0, is_due: false }
     }
 
-    /// The shard has at least so many bytes.
+    /// The bytes counted so far, which are a lower bound for the shard's size.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -14,14 +14,14 @@ use crate::store::{Applied, Gap, Recovery, Store};
 /// A doubt that has ended since the replica opened.
 #[derive(Clone, Copy)]
 pub(super) struct EndedDoubt {
-    /// The torn tails that were settled before it.
+    /// The number of torn tails that were settled before the doubt began.
     settled_tails: u64,
-    /// The replica may have had the entries up to this one before.
+    /// The entries up to this index may be ones that the replica had lost.
     last_index: u64,
 }
 
 impl Replica {
-    /// Applies the committed entries after the last flush, and loads the other ones. Only those stay in memory.
+    /// Applies the committed entries after the last flush, and loads the uncommitted entries. Only the latter stay in memory.
     pub(super) fn replay(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
         let commit = self.stored_commit(ctx)?;
         self.raft.restore_commit(commit);
@@ -43,7 +43,7 @@ impl Replica {
             return Err(missing_entry());
         }
         if self.raft.is_only_voter() && self.raft.applied().0 != log.last() {
-            // Once they are synced, no other replica can replace its entries.
+            // Once the only voter has synced its entries, no other replica can replace them.
             ctx.disk().sync().map_err(stored)?;
             return Ok(log.last().index);
         }

@@ -23,7 +23,7 @@ use crate::load::Counted;
 use crate::message::{AdminTask, encode};
 use crate::step::Action;
 
-/// A proposal with scripts, collections or large requests also ends after this time.
+/// A proposal with scripts, collections or large requests takes no further job after this time.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// A proposal takes no further job after this many requests.
@@ -40,10 +40,10 @@ pub(super) struct JobBatch<'l> {
     /// The time of its entry.
     time_ms: u64,
     is_out_of_time: bool,
-    /// Whether the next request is known to need more than a moment.
+    /// Whether the next request is known to need a long run.
     is_first_long: bool,
     pub(super) requests: usize,
-    /// Whether the last request has used a keyspace. Only then is it worth a look whether the next jobs can share one.
+    /// Whether the last request has used a keyspace. Only then is it worth checking whether the next jobs can share a keyspace.
     pub(super) expects_keyspace: bool,
     /// The job that runs now, if a peer has sent it.
     pub(super) running: Option<PeerJob>,
@@ -51,12 +51,12 @@ pub(super) struct JobBatch<'l> {
 
 #[derive(Default)]
 pub(super) struct SortedJobs {
-    /// They have not begun.
+    /// The jobs that have not begun.
     pub(super) waiting: VecDeque<Job>,
     pub(super) done: Vec<Job>,
-    /// They need the next proposal of writes.
+    /// The jobs that need the next proposal of writes.
     pub(super) later: Vec<Job>,
-    /// They need another leader, or a later layout.
+    /// The jobs that wait for a lock, a blocked client, another leader or a later layout.
     pub(super) parked: Vec<Job>,
     pub(super) receipts: NewReceipts,
     pub(super) long_run: Option<long_run::Start>,
@@ -101,9 +101,9 @@ pub(super) enum Deferral {
     OwnTask,
     NextProposal,
     NextTick,
-    /// The next request of a blocked client.
+    /// It waits for the next request of a blocked client.
     Waiter,
-    /// The release of a lock on one of these, or the end of a prepared transaction.
+    /// It waits for the release of a lock on one of these targets, or for the end of a prepared transaction.
     Release(Vec<Target>),
 }
 
@@ -362,7 +362,7 @@ impl JobRunner<'_> {
     ) -> Result<Progress, Error> {
         check_not_restoring(ctx)?;
         let Some(transaction) = request.transaction() else { return Ok(Progress::Done) };
-        // The orders of keys follow the entries in flight.
+        // The sorted indexes of cells already include the entries in flight.
         if !proposal.takes_changes()
             && transaction.is_search()
             && self.raft.applied().0 != self.raft.log().last()
@@ -382,7 +382,7 @@ impl JobRunner<'_> {
         result: Result<Progress, Error>,
         proposal: &mut Proposal<'_>,
     ) -> Result<Result<(), Error>, Deferral> {
-        // The log must have the expiry before a client hears of it.
+        // The expiry must be in the log before a client learns of it.
         // Planted bug: a read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
         let needs_entry = proposal.take_met_expired() && !planted("ExpireWithoutEntry");
         match result {

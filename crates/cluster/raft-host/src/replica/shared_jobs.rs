@@ -18,7 +18,7 @@ use crate::load::Counted;
 
 /// The most jobs of one transaction. A failure repeats them all.
 const JOBS_MAX: usize = 64;
-/// No job joins after this time, so the last one has most of a moment left.
+/// No job joins after this time, so that the last job has most of the shared time limit left.
 const JOINING_TIME: Duration = Duration::from_millis(2);
 /// The clock is read once in this many steps.
 const STEPS_PER_READING: u64 = 64;
@@ -74,7 +74,7 @@ impl JobRunner<'_> {
             return false;
         }
         // It is unknown which of the jobs have made the changes, so each write gets a receipt.
-        // Planted bug: none does, so a repeated job runs twice.
+        // Planted bug: no write gets a receipt, so a repeated job runs twice.
         let has_changed = proposal.revision() > revision && !planted("ShareWithoutReceipts");
         batch.requests += batch.sorted.done.len() - first;
         for job in batch.sorted.done.iter_mut().skip(first) {

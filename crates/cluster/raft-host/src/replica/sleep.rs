@@ -4,9 +4,9 @@ use super::checkpoints::AGE_TICKS_MAX;
 use super::{Replica, ReplicaContext};
 use crate::queues::{Alarm, Sleeping};
 
-/// A sleeping leader gets one tick in so many, and a follower one in twice as many, to examine their health.
+/// A sleeping leader gets one tick in this many, and a follower one in twice as many, to check their health.
 pub(super) const SLEEP_TICKS_MAX: u32 = 100;
-/// A leader wakes so long before a value expires, because the clock of its shard may be a second ahead of the agreed time.
+/// A leader wakes this long before a value expires, because the clock of its shard may be a second ahead of the agreed time.
 pub(super) const EXPIRY_MARGIN_MS: u64 = 1_200;
 
 impl Replica {

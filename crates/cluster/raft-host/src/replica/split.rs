@@ -22,7 +22,7 @@ use super::{Replica, ReplicaContext, overlap};
 use crate::message::mark_of;
 use crate::store::{Applied, Batch, Census, Gap, Recovery, Split, State, Store};
 
-/// The log of a half begins so far after the split, so that none of its entries has the id of one that the parent adds later.
+/// The log of a half begins this many indices after the split, so that none of its ids equals one that the parent adds later.
 const INDEX_GAP: u64 = 1 << 20;
 
 /// The state of a replica at its split.
@@ -89,7 +89,7 @@ impl Inheritance {
 }
 
 impl Leader {
-    /// Proposes the split, unless this leader has. After a failure, the next tick tries again.
+    /// Proposes the split, unless this leader already has. After a failure, the next tick tries again.
     pub(super) fn propose_split(&mut self, ctx: &ReplicaContext<'_>, log: &mut OwnLog<'_>) {
         if self.has_proposed_split || !log.raft.accepts_changes() {
             return;
@@ -136,7 +136,7 @@ impl Replica {
         })
     }
 
-    /// Lets go of the records, after it has applied the split.
+    /// Hands the records over to the halves, after the replica has applied the split.
     #[cold]
     pub(super) fn finish_split(&mut self, ctx: &ReplicaContext<'_>, split: Split, is_author: bool) {
         tracing::info!(bucket = %ctx.bucket.name, shard = ctx.shard.id.number, of = ctx.shard.id.of, "a shard has split");
@@ -145,7 +145,7 @@ impl Replica {
 
         if let Some(leader) = self.leader.as_mut().filter(|_| is_author) {
             leader.wake_all(ctx);
-            // These may begin before the bucket got its setting.
+            // The leader's list of deletions may reach back to before the bucket got `shards=auto`.
             self.applied_deletions = Some(leader.deletions.clone());
         }
         self.hand_over_to_halves(split, is_author);

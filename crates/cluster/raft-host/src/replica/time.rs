@@ -1,7 +1,7 @@
 //! Connects the clock of a shard with the agreed time, the proposals and the log.
 //!
-//! The time of an entry is that of the clock, unless a transaction or the [seen time](crate::seen_time) needs a later one. The entry
-//! then notes its lead, so that no TTL ends early.
+//! The time of an entry is the clock's time, unless a transaction or the [seen time](crate::seen_time) needs a later time. The entry
+//! then records how far it is ahead of the clock, so that no TTL ends early.
 //!
 //! Invariant: an entry with a lease carries the lag of the clock that has granted it, so every later leader knows that lag.
 
@@ -27,10 +27,10 @@ pub(super) struct HeardTime {
     pub(super) at: Moment,
 }
 
-/// The time of one leader.
+/// A leader's shard clock, and what the log says about it.
 pub(super) struct LeaderTime {
     clock: ShardClock,
-    /// Its reading at the last entry with changes.
+    /// The clock's reading at the last entry with changes.
     last_ms: u64,
     /// Whether the last entry with changes carries a lag.
     is_lag_logged: bool,
@@ -70,7 +70,7 @@ impl LeaderTime {
         } else if raft.log().voters().members.len() == 1 {
             clock.steer(now, &[time.offset_us()]);
         } else {
-            // The own clock may be hours ahead. The nodes that have elected this leader will tell theirs within a second.
+            // This node's clock may be hours ahead. The nodes that have elected this leader will report their clocks within a second.
             return false;
         }
         let lag_ms = time.agreed_ms_at(now).saturating_sub(clock.time_ms(now));
@@ -113,7 +113,7 @@ impl LeaderTime {
         self.is_lag_logged || self.clock.may_lag()
     }
 
-    /// Notes the leases in the next entry, and returns its note of the clock. It has run at `now_ms`, and gets `time_ms`.
+    /// Notes the leases in the next entry, and returns its clock note. The proposal ran at `now_ms`, and the entry gets `time_ms`.
     pub(super) fn note(&mut self, proposed: &Proposed, now_ms: u64, time_ms: u64) -> ClockNote {
         self.last_ms = now_ms;
         if self.clock.may_lag()

@@ -1,4 +1,5 @@
-//! A leader's removal of expired and flushed keys, expired fields, dead cells and detached pages, and the backpressure that lets it keep pace with the writes.
+//! A leader's removal of expired and flushed keys, expired fields, dead cells and detached pages, and the backpressure that lets it
+//! keep pace with the writes.
 //!
 //! Work counts in units: one for each record, and one for each KiB. While garbage waits, each write adds to a debt, and each removal
 //! repays it. Writes wait while the debt is high. So they wait in proportion to their own size, however large the backlog is.
@@ -24,13 +25,13 @@ const DEBT_PER_UNIT: u64 = 2;
 const DEBT_MAX: u64 = 4096;
 /// The work of one full page, and of the sweeps in an entry without debt.
 const PAGE_UNITS: u64 = limits::PAGE_RECORDS_MAX as u64;
-/// The same for detached pages. Unlike in a sweep, each of them may need its own read from the disk, while requests wait.
+/// The work on detached pages in an entry without debt. Unlike in a sweep, each page may need its own disk read, while requests wait.
 const SCATTERED_UNITS: u64 = PAGE_UNITS / 8;
 /// The most keys that wait for a sweep. The GC scan finds the others.
 const SWEEPS_MAX: usize = 64 * 1024;
 /// The pieces of keys that a hurried search reads for one proposal, in a few milliseconds.
 const HURRIED_PIECES: usize = 16;
-/// The GC scan is behind if one page had so much garbage.
+/// The GC scan counts as behind if it removes this many units from one page.
 const DENSE_UNITS: u64 = PAGE_UNITS / 8;
 
 #[derive(Default)]
@@ -44,15 +45,16 @@ pub(super) struct Upkeep {
     detached: BTreeSet<Bytes>,
     /// The next position of the GC scan, which looks for garbage that this leader has no note of. It ends at a clean page.
     gc_scan: Option<Position>,
-    /// The next position of a new leader's search for unfinished sweeps, abandoned copies and expiring fields. It reads few pages, so it is far quicker than a GC scan.
+    /// The next position of a new leader's search for unfinished sweeps, abandoned copies and expiring fields. It reads few pages, so
+    /// it is far quicker than a GC scan.
     search: Option<Position>,
-    /// Whether that search goes on, or has ended only with the last run. The next run begins to sweep what it has found.
+    /// Whether the new leader's search continues, or ended only in the last run. The next run begins to sweep what it has found.
     is_searching: bool,
     /// Whether the search is a later one, which looks only for expiring fields.
     is_search_repeated: bool,
-    /// Whether eviction waits for that search.
+    /// Whether eviction waits for the new leader's search.
     is_search_hurried: bool,
-    /// The revision of a flush mark, and the position from which its keys are left.
+    /// The revision of a flush mark, and the first position whose flushed keys are not removed yet.
     flush: Option<(u64, Position)>,
     debt: u64,
     /// Whether the last run has left garbage for lack of time.
@@ -226,7 +228,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// It changes pages as a command does, so it must follow the removals that read the stored ones.
+    /// Removes expired fields. This changes pages as a command does, so it must follow the removals that read the stored pages.
     fn expire_fields(
         &mut self,
         shard: &RangeInclusive<Position>,
@@ -291,7 +293,7 @@ impl Upkeep {
             self.plan_sweeps(&deleted);
             self.search = rest;
             if !self.is_being_filled && !hashes.is_empty() {
-                // Each of them may need a page from the disk, so they are enough for one proposal.
+                // Each hash may need a page from the disk, so these hashes are enough work for one proposal.
                 return hashes.iter().try_for_each(|name| self.fields.look_up(proposal, name));
             }
         }
@@ -341,7 +343,7 @@ impl Upkeep {
             }
         }
         self.is_behind |= !self.detached.is_empty();
-        // The next tick tries these again. They must hold back no write, because the step that ends their transaction is one.
+        // The next tick tries these again. They must hold back no write, because the step that ends their transaction is a write.
         self.detached.extend(locked);
         Ok(())
     }

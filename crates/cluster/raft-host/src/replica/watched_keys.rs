@@ -3,7 +3,8 @@
 //! A record contains the revision of its last change, but a deletion leaves no record. So a leader remembers its latest deletions,
 //! and finds earlier ones in the log.
 //!
-//! Invariant: a client hears of an abort only after the change of a watched key is committed, or if the log has dropped the watched revision.
+//! Invariant: a client hears of an abort only after the change of a watched key is committed, or if the log has dropped the watched
+//! revision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +19,7 @@ use super::field_expiry::{ExpiredFields, expire};
 use super::job_runner::JobRunner;
 use super::{Replica, ReplicaContext};
 
-/// The leaders of a bucket remember so many deletions.
+/// The leaders of a bucket together remember at most this many deletions.
 const DELETIONS_MAX: usize = 65_536;
 /// A search through more bytes of the log runs on a thread without other tasks.
 const LONG_SEARCH_BYTES: u64 = 256 * 1024;
@@ -43,7 +44,7 @@ struct Deletion {
 type AbsentKeys = BTreeMap<u64, u64>;
 
 impl RecentDeletions {
-    /// Begins after a revision, in a bucket with so many shards.
+    /// Begins after a revision. `shards` is the bucket's shard count.
     pub(super) fn new(after: u64, shards: u8) -> Self {
         Self {
             after,
@@ -53,12 +54,12 @@ impl RecentDeletions {
         }
     }
 
-    /// Whether they are complete up to a revision.
+    /// Whether the list is complete up to exactly this revision.
     pub(super) fn end_at(&self, revision: u64) -> bool {
         self.until == revision
     }
 
-    /// The latest ones, for a half of the shard.
+    /// The latest deletions, within the capacity of a half of the shard.
     pub(super) fn halved(&self) -> Self {
         let mut half = Self { capacity: self.capacity / 2, ..self.clone() };
         let surplus = half.deletions.len().saturating_sub(half.capacity);

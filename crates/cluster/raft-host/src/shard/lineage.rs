@@ -100,13 +100,13 @@ impl ShardId {
 }
 
 impl Shard {
-    /// Sends all jobs to the successors from now on. The router must know them already.
+    /// Redirects all jobs to the successors from now on. The router must know them already.
     pub(crate) fn give_way(&self, successors: &BucketShards) {
         self.lineage.successors.get_or_init(|| Arc::clone(successors));
         self.wake_forwarder();
     }
 
-    /// Whether its jobs belong to its successors.
+    /// Whether the shard's jobs belong to its successors.
     #[inline]
     pub(crate) fn passes_jobs_on(&self) -> bool {
         // Planted bug: the leader of a shard takes writes after it has proposed its split.

@@ -14,7 +14,7 @@ use crate::message::Body;
 
 const QUESTION_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What one node knows of that log.
+/// What one node knows about the log of a shard that has split.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct ParentLog {
     /// Present once its replica has applied the split.
@@ -38,7 +38,7 @@ impl Shard {
         replicas.map(|replica| replica.node).collect()
     }
 
-    /// The mark with which its log ends. `None` if that log is gone, or if a held upgrade forbids the question.
+    /// The mark with which the shard's log ends. `None` if that log is gone, or if a held upgrade forbids the request.
     pub(crate) async fn last_mark(&self) -> Result<Option<LogMark>, Error> {
         let view = self.host.local.view();
         if self.id.is_outlived(&view) || !view.layout.has_used(GROWTH_LEVEL) {

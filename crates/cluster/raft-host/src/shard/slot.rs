@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 use super::Shard;
 use crate::replica::Replica;
 
-/// The replica, and whether its records may be read. That stays true if a failed write closes the replica.
+/// The replica, and whether its records may be read. The flags remain valid if a failed write closes the replica.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) replica: Option<Replica>,
     /// Whether the records are the state after some entry.
     pub(crate) is_readable: bool,
-    /// Whether they have every acknowledged write, because no other replica votes.
+    /// Whether the records contain every acknowledged write, because no other replica votes.
     pub(crate) is_only_copy: bool,
     /// Present while the driver runs the replica.
     run: Option<Run>,
@@ -27,7 +27,8 @@ struct Run {
 }
 
 impl Slot {
-    /// Gives a replica to the driver. The result says whether a write has failed, or its group needs it no more.
+    /// Gives a replica to the driver. The receiver gets an error if a write has failed, or `Ok` once the group no longer needs the
+    /// replica.
     pub(crate) fn begin_run(
         &mut self,
         replica: Replica,
@@ -52,7 +53,7 @@ impl Slot {
         self.replica.as_mut().filter(|_| self.run.is_some())
     }
 
-    /// No step may use an older layout.
+    /// The oldest layout epoch that a step may use.
     #[inline]
     pub(crate) fn first_epoch(&self) -> u64 {
         self.run.as_ref().map_or(0, |run| run.first_epoch)

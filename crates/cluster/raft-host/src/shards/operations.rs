@@ -137,7 +137,7 @@ impl Shards {
     /// Begins a watch of a prefix in all shards.
     ///
     /// # Errors
-    /// Those of [`Shards::watch`]. `Conflict`: the cursor is of another number of shards.
+    /// Those of [`Shards::watch`]. `Conflict`: the cursor was made for another number of shards.
     pub fn watch_all(
         &self,
         bucket: BucketId,
@@ -150,7 +150,7 @@ impl Shards {
         })
     }
 
-    /// The commands for whose sake a split of a bucket would wait, if there are any.
+    /// Describes the commands that would hold back a split of a bucket, if there are any.
     pub fn held_split(&self, bucket: BucketId) -> Boxed<'_, Option<HeldSplit>> {
         Boxed::new(async move {
             let cost = SplitCost::of_bucket(&self.of(bucket).ok()?).await?;
@@ -170,7 +170,7 @@ impl Shards {
         Ok(ShardBackup(shard))
     }
 
-    /// As [`Self::backup`], for a shard of the time when the bucket had `shards`.
+    /// As [`Self::backup`], for a shard from the time when the bucket's shard count was `shards`.
     ///
     /// # Errors
     /// `Conflict`: that shard has split, and its log is gone.

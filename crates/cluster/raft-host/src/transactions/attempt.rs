@@ -1,6 +1,6 @@
 //! One attempt of a transaction: it locks and reads in rounds, and then commits or aborts.
 //!
-//! Invariant: it sends a shard one step at a time, and releases no lock before it has all.
+//! Invariant: an attempt sends a shard one step at a time, and releases no lock before it has acquired all its locks.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,7 +22,7 @@ use crate::host::ShardHost;
 use crate::shard::{BucketShards, Shard};
 use crate::step::{Action, KeyWait, Reading, Step, StepAnswer};
 
-/// A transaction has one time, that of its slowest shard. It sets no deadline in a shard that is further ahead than this.
+/// A transaction runs at the time of its slowest shard. It sets no TTL in a shard whose clock is further ahead than this.
 const CLOCK_SPREAD_MS_MAX: u64 = 250;
 
 /// Without a wait for a lock, the answers of all shards arrive within this time.
@@ -30,13 +30,13 @@ const USUAL_ANSWER_SPREAD: Duration = Duration::from_millis(20);
 
 /// The most bytes that one transaction fetches.
 const FETCHED_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The answers of one round may have so many bytes together, or else so many each, before the memory budget has granted them.
+/// Without a grant from the memory budget, the answers of one round may total this many bytes, or take `SMALL_ANSWER_BYTES` each.
 const SMALL_ROUND_BYTES: usize = 256 * 1024;
 const SMALL_ANSWER_BYTES: usize = 16 * 1024;
 
 /// Why an attempt has ended without a commit that its coordinator knows of.
 pub(super) enum Failure {
-    /// It has lost a lock, and has had no effect. Another attempt may succeed.
+    /// The attempt has lost a lock, and has had no effect. Another attempt may succeed.
     Aborted,
     Final(Error),
 }
@@ -47,20 +47,20 @@ pub(super) struct Attempt {
     age: Age,
     mode: Mode,
     epoch: u64,
-    /// The layout of this node at its start. `epoch` may be older.
+    /// The epoch of this node's layout when the attempt began. `epoch` may be older.
     own_epoch: u64,
     pub(super) deadline: Moment,
     /// The latest time of any entry that it has seen or made.
     time_ms: u64,
-    /// The shards in which it may have locks, each with its clock at the first answer, and the arrival of that.
+    /// The shards in which the attempt may hold locks, each with the clock reading in its first answer and that answer's arrival time.
     joined: BTreeMap<u8, Option<(Reading, Moment)>>,
     /// Whether the anchor may have decided it, so that this node must not abort it.
     may_be_committed: bool,
-    /// Whether all leaders know the questions that spare memory.
+    /// Whether all leaders understand the requests that save memory, such as for a header only.
     pub(super) may_spare: bool,
     /// The memory of the fetched records, and of the answers that it waits for.
     memory: Held,
-    /// The part of that for the records of earlier rounds.
+    /// The part of `memory` that holds the records of earlier rounds.
     kept_bytes: usize,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Attempt {
 pub(super) struct Renewal {
     /// Whether its client has asked for a short timeout, which must not be extended.
     pub(super) is_hurried: bool,
-    /// The number of the node's stalls at its start.
+    /// The node's stall count when the transaction began.
     pub(super) stalls: u64,
 }
 
@@ -110,7 +110,7 @@ impl From<Error> for Failure {
 }
 
 impl Attempt {
-    /// `age` is that of the first attempt, if this is a later one.
+    /// Begins an attempt. A retry passes the `age` of the first attempt.
     pub(super) fn new(
         shards: &BucketShards,
         age: Option<Age>,
@@ -167,7 +167,7 @@ impl Attempt {
         (first < last && last - first <= CLOCK_SPREAD_MS_MAX).then(|| first + 1..=last)
     }
 
-    /// Counts so many bytes of fetched records in the memory budget, in place of all earlier ones.
+    /// Counts `bytes` of fetched records in the memory budget, replacing the previous amount.
     pub(super) fn keep(&mut self, bytes: usize) -> Result<(), Failure> {
         self.kept_bytes = bytes;
         self.reserve(bytes)
@@ -182,7 +182,7 @@ impl Attempt {
         if self.memory.try_set(bytes) { Ok(()) } else { Err(Failure::Final(self.memory.refusal())) }
     }
 
-    /// Locks and reads in all shards at once. `take` gets the number, the revision and the answers of each.
+    /// Locks and reads in all shards at once. `take` gets the number, the revision and the answers of each shard.
     ///
     /// A leader with a large answer first tells its size. The questions are repeated once the memory budget has granted it.
     pub(super) async fn lock(
@@ -230,14 +230,14 @@ impl Attempt {
         }
     }
 
-    /// Checks that it has lost no lock. Its records are then one state of the bucket, whatever happens later.
+    /// Checks that the attempt has lost no lock. Its records are then one consistent state of the bucket, whatever happens later.
     pub(super) async fn confirm_locks(&mut self) -> Result<(), Failure> {
         let nothing = || Questions { bytes_max: SMALL_ANSWER_BYTES, ..Questions::default() };
         let mut questions = self.joined.keys().map(|number| (*number, nothing())).collect();
         self.ask(&mut questions, |_, _, _| {}).await
     }
 
-    /// Sends one `Lock` to each of some shards. It takes their watched keys, which stay locked after the first check.
+    /// Sends one `Lock` to each shard in `questions`. Watched keys are sent only once, because they stay locked after the first check.
     async fn ask(
         &mut self,
         questions: &mut BTreeMap<u8, Questions>,
@@ -339,7 +339,7 @@ impl Attempt {
                 self.memory.set(0);
                 Ok(Some(Committed { attempt: self, anchor, participants, deleted }))
             }
-            // The participants ask the anchor once this node no longer speaks for the transaction.
+            // The participants ask the anchor once this node stops sending notices for the transaction.
             Err(error) if error.kind == ErrorKind::OutcomeUnknown => Err(Failure::Final(error)),
             rejected => {
                 self.may_be_committed = false;
@@ -429,7 +429,7 @@ impl Committed {
         !self.participants.is_empty()
     }
 
-    /// Lets the participants store their writes. Returns the number of flushed keys, as far as they have told it.
+    /// Lets the participants store their writes. Returns the number of flushed keys, as far as they have reported it.
     pub(super) async fn finish(self) -> u64 {
         let Attempt { shards, id, time_ms, .. } = &self.attempt;
         self.deleted + finish(shards, *id, self.anchor, &self.participants, *time_ms).await

@@ -1,6 +1,6 @@
 //! Copies the pages of renamed collections into the shards of their new keys, a piece at a time.
 //!
-//! Invariant: the transaction has the locks of both objects from before the first piece that it stores. So no upkeep removes a page.
+//! Invariant: the transaction locks both objects before it stores the first piece. So no upkeep removes a page.
 
 use std::collections::BTreeMap;
 use std::mem::take;

@@ -28,20 +28,20 @@ use crate::replica::{STOP_PATIENCE, too_long};
 use crate::shard::{BucketShards, Shard, latest};
 use crate::uses;
 
-/// After its first miss, a run goes on for at most so many checks of its time, to find further ones.
+/// After its first missing record, a run continues for at most this many time checks, to find further missing records.
 const GUESSING_CHECKS_MAX: u32 = 16 * 1024;
 /// A run may take this long on a worker, and may guess for at least this long. That must be enough to compile a large script.
 const QUICK_RUN: Duration = Duration::from_millis(25);
-/// A group runs no further request after this time, or after so many changed bytes.
+/// A group runs no further request after this time, or after it has changed `GROUP_BYTES`.
 const GROUP_TIME: Duration = Duration::from_millis(5);
 const GROUP_BYTES: usize = 1024 * 1024;
-/// A transaction with more rounds gets a new request timeout for each.
+/// After this many rounds, a transaction gets a new request timeout for each further round.
 const USUAL_ROUNDS: u32 = 4;
 /// A group of several clients gets no guesses for its missing records, so it disbands after this many rounds.
 const SHARED_ROUNDS_MAX: u32 = 64;
-/// For so long, a transaction begins again if a key expires while it takes its first locks.
+/// For this long, a transaction begins again if a key expires while it takes its first locks.
 const EXPIRY_PATIENCE: Duration = Duration::from_millis(500);
-/// The rest before the third attempt and each later one.
+/// The backoff before the third attempt and each later one.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
 /// A group of requests, through all its attempts.
@@ -55,9 +55,9 @@ pub(super) struct Transaction<'t> {
     pub(super) renewal: Renewal,
     epoch: u64,
     attempts: u32,
-    /// Whether a run has needed more than a moment.
+    /// Whether a run has needed more than `QUICK_RUN`.
     is_long: bool,
-    /// Dropped right before its first votes.
+    /// Dropped right before the transaction asks for its first votes.
     pub(super) before_votes: Option<oneshot::Sender<()>>,
 }
 
@@ -137,7 +137,7 @@ impl<'t> Transaction<'t> {
             match self.attempt(attempt, group).await {
                 Ok(committed) => return Ok(committed),
                 Err(Failure::Final(error)) => return Err(error),
-                // Only a further run can have an effect, and that run finds a kill.
+                // Only a further run can have an effect, and that run notices a `SCRIPT KILL`.
                 Err(Failure::Aborted) => group.set_between_runs(true),
             }
         }
@@ -207,7 +207,7 @@ impl<'t> Transaction<'t> {
         fetched: &mut Fetched,
     ) -> Result<(Attempt, Result<Divided, Error>), Failure> {
         let local = &self.host.local;
-        // Each run must draw the same numbers, or it would never have all its records.
+        // Each run must draw the same random numbers, or it would never have all its records.
         let random = u64::from_le_bytes(local.peering.own.entropy.bytes());
         let mut rounds = 0;
         let mut short_rounds = 0;
@@ -328,7 +328,7 @@ impl<'t> Transaction<'t> {
         self.deadline
     }
 
-    /// Runs the request for a moment. Returns `None` if it needs a thread without other tasks.
+    /// Runs the group for at most `QUICK_RUN`. Returns `None` if it needs a thread without other tasks.
     fn run_briefly(
         &mut self,
         group: &mut Group,

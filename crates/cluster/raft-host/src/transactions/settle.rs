@@ -83,7 +83,7 @@ pub(super) async fn finish(
     all_deleted
 }
 
-/// After a failure, the leader reports the orphan again.
+/// Finishes a transaction whose coordinator is silent. After a failure, the leader reports the orphan again.
 async fn settle(shards: BucketShards, id: TransactionId, own: Position, orphan: Orphan) {
     match orphan {
         Orphan::Committed { time_ms, participants } => {

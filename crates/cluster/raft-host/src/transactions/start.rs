@@ -63,11 +63,11 @@ fn spawn(shards: &BucketShards, group: Group, lane: Option<LaneId>) {
     });
 }
 
-/// Ends a transaction right before the next one of its lane asks for the same locks. If that one needs other keys, the end waits for
-/// its `votes` instead, so that each shard logs both in one entry.
+/// Ends a transaction right before the next transaction of its lane asks for the same locks. If the next transaction needs other
+/// keys, the end waits for its `votes` instead, so that each shard logs both in one entry.
 async fn finish(committed: Committed, votes: Option<oneshot::Receiver<()>>) {
     if let Some(votes) = votes {
-        // The next transaction may wait for one of another node, which waits for these keys.
+        // The next transaction may wait for a transaction of another node, which waits for these keys.
         let _is_late = timeout(END_DELAY_MAX, votes).await;
     }
     committed.finish().await;

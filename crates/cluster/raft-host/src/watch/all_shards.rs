@@ -20,7 +20,7 @@ use super::feed::Feed;
 use super::{Changed, RETRY_AFTER, WAIT, Watched};
 use crate::shard::{Shard, latest};
 
-/// The other shards go on while one has no leader, so only its own watch can tell that this has lasted longer than an election.
+/// How long a feed waits for a leader. The other shards continue meanwhile, so only this feed can tell that the wait outlasts an election.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The place of a [`BucketWatch`]: a revision for each shard. As text, the revisions are separated by dots.
@@ -33,7 +33,7 @@ pub struct WatchCursor(Vec<u64>);
 pub struct BucketWatch {
     pages: SelectAll<BoxStream<'static, ShardPage>>,
     cursor: WatchCursor,
-    /// The model for the feeds of halves. Its shard is the first of the cursor, and so the first to learn of a split.
+    /// The template for the feeds of halves. Its shard is the first of the cursor, and so the first to learn of a split.
     template: Feed,
 }
 
@@ -134,7 +134,8 @@ impl BucketWatch {
     /// second, or if the shards have split, which lengthens the cursor. A cancelled call loses no change.
     ///
     /// # Errors
-    /// Those of [`Watch::next`](super::Watch::next), for one shard; `Unavailable` comes after five seconds without a leader. A later call goes on in all shards.
+    /// Those of [`Watch::next`](super::Watch::next), for one shard; `Unavailable` comes after five seconds without a leader. A later
+    /// call continues in all shards.
     pub async fn next(&mut self) -> Result<(u8, Vec<Changed>), Error> {
         let deadline = Instant::now() + WAIT;
         while let Ok(Some(ShardPage { shard, changes, revision })) =

@@ -38,7 +38,7 @@ pub struct Detail {
 }
 
 impl Detail {
-    /// Its size, about.
+    /// The approximate size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let cells =

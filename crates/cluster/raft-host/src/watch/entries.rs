@@ -7,9 +7,9 @@ use slipring_raft::{Body, Entry};
 
 use crate::replica::{Replica, ReplicaContext};
 
-/// One piece covers so many bytes of the log, or one entry.
+/// One piece covers at most this many bytes of the log, or a single entry.
 const PIECE_BYTES: u64 = 1024 * 1024;
-/// The rest between two pieces, so that a search through the log leaves the replica to its writers.
+/// The pause between two pieces, so that a search through the log leaves the replica to its writers.
 pub(super) const REST: Duration = Duration::from_millis(2);
 
 /// The first entries with changes after a revision.

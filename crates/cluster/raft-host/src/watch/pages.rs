@@ -19,10 +19,10 @@ use crate::message::Filter;
 use crate::shard::Shard;
 use crate::watch_index::Skipped;
 
-/// A page ends with the entry in which the rebuilt strings reach this many bytes, or within it at twice as many.
+/// A page ends with the entry in which the rebuilt strings reach this many bytes, or inside an entry at twice as many.
 pub(super) const STRING_BYTES: usize = 4 * 1024 * 1024;
 
-/// All changes with a match up to a revision.
+/// All changes that match a filter, up to a revision.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Changes {
     pub(super) changes: Vec<Changed>,
@@ -176,7 +176,7 @@ fn select<'e>(
     })
 }
 
-/// `rebuilt` is the value of a string with pages.
+/// Copies a change out of its entry. `rebuilt` is the value of a string with pages.
 fn copy(change: changes::Changed<'_>, revision: u64, rebuilt: Option<Bytes>) -> Changed {
     let cell = change.record.and_then(|record| Cell::decode(record).ok());
     let is_string = cell.as_ref().is_some_and(|cell| cell.kind() == Kind::String);

@@ -177,7 +177,7 @@ impl<'e> Rewind<'e> {
         Ok(())
     }
 
-    /// Takes the value of a string after the entries that the search has passed.
+    /// Completes the search for a string, given its value after the entries that the search has passed.
     fn complete(&mut self, name: &[u8], value: &[u8]) {
         if let Some((name, mut string)) = self.open.remove_entry(name) {
             xor_into(&mut string, value);

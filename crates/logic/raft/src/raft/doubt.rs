@@ -19,9 +19,9 @@ use crate::log::EntryId;
 pub struct PolledLog {
     /// The node.
     pub node: NodeId,
-    /// The last entry of its replica, if it has one that votes.
+    /// The last entry of the node's replica, if that replica is a voter.
     pub last: Option<EntryId>,
-    /// The last term in which that replica has led since its start. It has lost no entry of that term.
+    /// The last term in which the node's replica has led since its start. It has lost no entry of that term.
     pub led_term: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ impl Raft {
         if term == 0 || self.is_only_voter() || planted("TrustTornLog") {
             return;
         }
-        // The leader of any later term had all committed entries, and so has a log with one of its entries.
+        // The leader of any later term had all committed entries, and so does any log that contains one of that leader's entries.
         let floor = EntryId { term: term + 1, index: 0 };
         self.doubt = Some(Doubt { term, floor, has_heard_all: false });
     }

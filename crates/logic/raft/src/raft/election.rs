@@ -1,4 +1,4 @@
-//! Elections. A trial comes first, and only a replica that would win raises the term.
+//! Elections. A pre-vote, called a *trial* here, comes first, so only a replica that would win raises the term.
 //!
 //! Source: Ongaro (2014), 3.4 and 9.6.
 
@@ -12,9 +12,9 @@ use crate::voters::Member;
 
 /// The answers that a candidate has collected.
 pub(super) struct Candidacy {
-    /// The replicas that would vote for it in a later term, during a trial.
+    /// The replicas that have granted the current pre-vote. `None` outside of a pre-vote.
     trial_votes: Option<Vec<Member>>,
-    /// The replicas that have voted for it, if it stands in this term. Slow votes still count during its next trial.
+    /// The replicas that have voted for the candidate, if it stands in this term. Late votes still count during its next pre-vote.
     votes: Option<Vec<Member>>,
 }
 
@@ -32,7 +32,7 @@ impl Raft {
         self.timer = self.timer.saturating_sub(1);
         if let Role::Follower(following) = &mut self.role {
             following.silent_ticks = following.silent_ticks.saturating_add(1);
-            // The last ticks are left out, because those of other followers come a little earlier.
+            // Forget the leader one tick early, because the timers of other followers may fire slightly before this one.
             following.leader =
                 following.leader.filter(|_| following.silent_ticks < self.timing.election_ticks() - 1);
         }
@@ -54,18 +54,18 @@ impl Raft {
         }
     }
 
-    /// The ticks that a follower waits for its leader.
+    /// A randomized election timeout, in ticks.
     pub(super) fn patience(&mut self) -> u32 {
         let ticks = self.timing.election_ticks();
         self.draw(ticks, ticks / 2) + self.reluctance()
     }
 
-    /// Lets fitter replicas try first.
+    /// Extra ticks before an unhealthy replica campaigns, so that healthier replicas try first.
     fn reluctance(&self) -> u32 {
         if self.health.is_whole { 3 * u32::from(!self.health.wants_lead) } else { SILENT_TICKS }
     }
 
-    /// Whether its vote is on the way to the disk. Another election would only make that sync useless.
+    /// Whether this replica's vote still waits for its sync. Another election would only make that sync useless.
     pub(super) fn is_storing_vote(&self) -> bool {
         // Planted bug: an election ends after a fixed time, even while its votes are on their way to the disks.
         self.vote.candidate.is_some()
@@ -97,8 +97,8 @@ impl Raft {
 
     /// Leads a new group without an election, before any other input but its desired voters and its health.
     ///
-    /// The group is a half of one that this replica has led in the same term, and all its voters begin with the same log and that
-    /// term. So no other replica can claim the term. The owner must call this only when it creates the log.
+    /// The group comes from the split of a group that this replica has led in the same term, and all its voters begin with the same
+    /// log and that term. So no other replica can claim the term. The owner must call this only when it creates the log.
     pub fn inherit_lead(&mut self, effects: &mut Vec<Effect>) {
         assert_eq!(self.log.last().term, self.vote.term, "the log ends with the split");
         self.set_vote(Vote { candidate: Some(self.me), ..self.vote }, effects);
@@ -141,14 +141,14 @@ impl Raft {
             self.role = Role::Follower(Following::owing_vote(candidate.node));
             return;
         }
-        // If two trials cross, only one goes on. Otherwise they would split the votes.
+        // If two pre-votes overlap, only one candidate continues. Otherwise they would split the votes.
         let is_better = (last, candidate) > (self.log.last(), self.me);
         if is_granted
             && is_better
             && matches!(self.role, Role::Candidate(Candidacy { trial_votes: Some(_), .. }))
         {
             self.step_down();
-            // Another trial would count the late answers to this one.
+            // An immediate second pre-vote would count the late answers to this one.
             self.timer = self.timer.max(self.timing.election_ticks() / 2 + self.timing.commit_ticks());
         }
         self.send(candidate.node, Message::Voted { is_granted, is_trial }, effects);

@@ -20,7 +20,7 @@ pub(super) struct Following {
     told: u64,
     /// Whether an answer is due even without more synced entries.
     must_answer: bool,
-    /// The index that the leader should try, if the last entries did not fit.
+    /// The index after which the leader should retry, if the last `Append` was rejected.
     refusal: Option<u64>,
     /// The candidate that gets this replica's vote once it is on disk.
     candidate: Option<NodeId>,
@@ -51,7 +51,8 @@ impl Raft {
         if ids().any(|id| self.contradicts_committed(id)) {
             return self.diverged(from, round, effects);
         }
-        // A committed entry may have left the log. If it differed, so does a later one, at the latest the first of this term.
+        // A committed entry may be compacted. If it differed from the leader's, so does a later entry, at the latest the first of
+        // this term.
         let fits = previous.index <= self.commit || self.log.has(previous);
         let last = self.log.last().index;
         let refusal = (!fits).then_some(if previous.index > last { last } else { self.commit });
@@ -112,7 +113,7 @@ impl Raft {
         id.index <= self.commit && self.log.conflicts_with(id) && !planted("TrustCommittedEntries")
     }
 
-    /// Acknowledges nothing, and asks for a new log once in a round.
+    /// Acknowledges nothing, and asks for a `Restart` at most once per round.
     fn diverged(&mut self, leader: NodeId, round: u64, effects: &mut Vec<Effect>) {
         let following = self.hear(leader);
         if !following.has_reported_divergence {

@@ -15,9 +15,9 @@ use crate::log::Body;
 use crate::message::{Health, Message};
 use crate::voters::Member;
 
-/// The most bytes of entries in one message, unless it has only one.
+/// The most bytes of entries in one message. A single entry may exceed it.
 const MESSAGE_BYTES: u64 = 1024 * 1024;
-/// A follower gets no more entries while it has not synced so many bytes.
+/// A follower gets no more entries while this many bytes that were sent to it are not synced.
 const WINDOW_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The state of a leader within its term.
@@ -53,27 +53,27 @@ struct TimedRound {
 /// The leader's knowledge of one follower.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// `None` until it has answered.
+    /// `None` until the follower has answered.
     pub(super) generation: Option<u64>,
     /// The next index to send.
     pub(super) next: u64,
-    /// Whether its log is known to end before `next`. Until then it gets no entries.
+    /// Whether the follower's log is known to match up to the entry before `next`. Until then it gets only probes.
     pub(super) is_streaming: bool,
-    /// Whether it needs a message even without news.
+    /// Whether the follower needs a message even without a new entry, round or commit index.
     must_probe: bool,
     pub(super) synced: u64,
     round: u64,
     /// The round and the committed index in the last message.
     told: (u64, u64),
     pub(super) health: Health,
-    /// The round of the answer that has reported its health.
+    /// The round of the answer that reported `health`.
     pub(super) health_round: u64,
-    /// The first round after it was found to need a `Restart`, until it gets one.
+    /// The first round after the follower was found to need a `Restart`, until it gets one.
     pub(super) resync_round: Option<u64>,
-    /// The first round after its last `Restart`. Earlier answers do not show that it has lost its records.
+    /// The first round after the follower's last `Restart`. Earlier answers do not show that it has lost its records.
     pub(super) restart_round: u64,
     pub(super) silent_ticks: u32,
-    /// The ticks for which it has answered in good health.
+    /// The consecutive ticks for which the follower has been responsive and healthy.
     pub(super) fit_ticks: u32,
     /// The leader's uptime at which it asked for the follower's latest promise.
     pub(super) promise_asked_at: Option<Moment>,
@@ -89,7 +89,7 @@ impl Raft {
         (has_applied && self.health.is_whole).then_some(leading.first)
     }
 
-    /// Whether the leader may compute an entry now: it has applied all entries besides its own changes, and it does not hand over.
+    /// Whether the leader may compute an entry now: it has applied all entries except its own changes, and is not transferring leadership.
     ///
     /// The entry may rely on those changes, because no entry survives without its predecessors (Raft, log matching).
     #[must_use]
@@ -120,8 +120,8 @@ impl Raft {
         }
     }
 
-    /// Whether the leader has sent a message only for its commit index. It sends no other such notice until the owner resumes
-    /// them, because under load the next entry carries that index.
+    /// Whether the leader has sent a message only to announce its commit index. It sends no further commit notice until the owner
+    /// resumes them, because under load the next entry carries that index.
     #[must_use]
     pub fn are_commit_notices_paused(&self) -> bool {
         matches!(&self.role, Role::Leader(leading) if leading.are_commit_notices_paused)
@@ -278,7 +278,7 @@ impl Raft {
     /// Commits entries and confirms rounds. After this, the owner can add the next entry to the messages of the same flush.
     pub fn count_answers(&mut self) {
         let Role::Leader(leading) = &self.role else { return };
-        // The log of a replica without all records is no copy of a write. It only helps to begin the term.
+        // A replica that lacks records does not count as a copy of a write. It only helps to commit the first entry of the term.
         let counted =
             |peer: &Progress| if peer.health.is_whole { peer.synced } else { peer.synced.min(leading.first) };
         let mut commit = self.agreed(leading, self.synced_index(), counted);
@@ -303,7 +303,7 @@ impl Raft {
         }
     }
 
-    /// The highest number that a quorum has reached.
+    /// The highest value of `of` that a quorum has reached. `own` is the leader's value.
     fn agreed(&self, leading: &Leading, own: u64, of: impl Fn(&Progress) -> u64) -> u64 {
         let voters = self.log.voters();
         let number = |member: &Member| match *member == self.me {
@@ -354,7 +354,7 @@ impl Leading {
 }
 
 impl Progress {
-    /// Whether it has answered in the last ticks, and has all records.
+    /// Whether the follower has answered recently, has all records, and has room for entries.
     pub(super) fn is_useful(&self) -> bool {
         self.generation.is_some()
             && self.silent_ticks < SILENT_TICKS / 2

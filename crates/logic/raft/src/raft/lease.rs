@@ -16,11 +16,11 @@ use super::{Effect, Raft, Role};
 use crate::message::Message;
 use crate::voters::Member;
 
-/// A follower casts no vote for so long after its promise. All releases must use the same time.
+/// A follower casts no vote for this long after its promise. All releases must use the same time.
 const PROMISE: Duration = Duration::from_millis(300);
-/// The leader relies on a promise for so long. The rest is the margin for clocks whose rates differ by a tenth.
+/// The leader relies on a promise for this long. The difference from `PROMISE` allows for clock rates that differ by a tenth.
 const LEASE: Duration = Duration::from_millis(270);
-/// Reads ask for new promises at this interval. The lease has no gap if a round trip takes less than the rest of it.
+/// Reads ask for new promises at this interval. The lease has no gap if a round trip takes less than `LEASE` minus this.
 const RENEWAL: Duration = Duration::from_millis(90);
 
 /// The lease of a leader. The promises are in the progress of its followers.
@@ -48,7 +48,7 @@ impl Raft {
         }
     }
 
-    /// Whether this replica leads, and no other one can have been elected by now.
+    /// Whether this replica leads, and no other leader can have been elected by now.
     #[must_use]
     pub fn holds_lease(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
@@ -57,7 +57,7 @@ impl Raft {
             let asked_at = leading.peer(member).and_then(|peer| peer.promise_asked_at);
             *member == self.me || asked_at.is_some_and(|at| self.uptime < at.after(LEASE))
         };
-        // Only once an entry of its term is committed do the quorums of its voters meet those of all earlier ones.
+        // The quorums of this configuration intersect those of all earlier ones only once an entry of this term is committed.
         self.leads_since().is_some()
             && !leading.lease.is_given_up
             && self.log.voters().is_quorum(has_promised)
@@ -99,7 +99,7 @@ impl Raft {
             return;
         }
         self.hear(leader);
-        // A start tells from the stored term whether it must assume a promise.
+        // After a restart, the stored term decides whether the replica assumes a promise. So the term must be synced first.
         if self.synced.vote == Some(self.vote) {
             self.promised_until = self.promised_until.max(self.uptime.after(PROMISE));
             self.send(leader, Message::Promised { asked_at }, effects);
@@ -115,7 +115,7 @@ impl Raft {
         }
     }
 
-    /// The leader of this term has given up its lease. Those of earlier terms ended before its election.
+    /// Ends the promise, because the leader of this term has given up its lease. Leases of earlier terms ended before its election.
     pub(super) fn release_promise(&mut self) {
         self.promised_until = Moment::default();
     }

@@ -12,9 +12,9 @@ use crate::log::Body;
 use crate::message::Message;
 use crate::voters::{Member, Voters};
 
-/// A replica may vote or lead once it lacks fewer bytes of the log.
+/// A replica may become a voter or the leader once it lags by fewer than this many bytes of the log.
 const CAUGHT_UP_BYTES: u64 = 256 * 1024;
-/// The preferred replica gets the lead after it was fit for so many ticks.
+/// Leadership moves to the preferred replica after it has been healthy for this many ticks.
 const STEADY_TICKS: u32 = 2 * SILENT_TICKS;
 
 impl Raft {
@@ -110,7 +110,7 @@ impl Raft {
         best.map(|(node, _)| node)
     }
 
-    /// A voter that may have the entries that this leader cannot give. It needs no records to pass them on.
+    /// A voter whose log may contain the entries that this leader cannot send. It needs no records to pass them on.
     fn other_log(&self, leading: &Leading) -> Option<NodeId> {
         if !self.holds_up_resync(leading) {
             return None;

@@ -2,7 +2,7 @@
 //!
 //! That costs the follower its records, and a leader with a damaged disk may be unable to replace them.
 //!
-//! Invariant: such a leader takes the records of one voter at a time, and only after it has heard the other voters anew.
+//! Invariant: a damaged leader resyncs one voter at a time, and only after fresh answers from the other voters.
 
 use slipring_model::NodeId;
 
@@ -23,14 +23,14 @@ impl Raft {
         }
     }
 
-    /// Handles a follower with another history. Its records are no copy of this one, so it is never spared.
+    /// Handles a follower whose history has diverged. Its records are no copy of the leader's, so its resync is never postponed.
     pub(super) fn heard_diverged(&mut self, follower: Member, health: Health, effects: &mut Vec<Effect>) {
         let Some(peer) = self.hear_follower(follower, 0) else { return };
         peer.health = Health { is_whole: false, ..health };
         self.send_restart(follower.node, effects);
     }
 
-    /// Whether this leader is unfit, and has long kept a voter waiting. The log of another replica may reach back further.
+    /// Whether this leader is unhealthy, and has long postponed a voter's resync. The log of another replica may reach back further.
     pub(super) fn holds_up_resync(&self, leading: &Leading) -> bool {
         let waits = |peer: &Progress| peer.resync_round.is_some() && peer.is_useful();
         !self.health.wants_lead && leading.ticks > 3 * SILENT_TICKS && leading.peers.values().any(waits)
@@ -51,7 +51,7 @@ impl Raft {
         self.send(to, Message::Restart(Base { id, totals, voters }), effects);
     }
 
-    /// Whether a voter keeps its records for now. It has needed a `Restart` since a round.
+    /// Whether to postpone the resync of a voter, so that it keeps its records. It has needed a `Restart` since round `since`.
     fn spares(&self, follower: Member, since: u64) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         let voters = &self.log.voters().members;

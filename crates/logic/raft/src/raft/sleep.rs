@@ -14,9 +14,10 @@ use crate::message::Health;
 
 /// The interval of node heartbeats.
 pub const NODE_HEARTBEAT_TICKS: u32 = 2;
-/// A leader falls asleep after so many ticks without a request.
+/// A leader falls asleep after this many ticks without a request.
 const IDLE_TICKS: u32 = 10;
-/// A longer silence ends a sleep. It covers a heartbeat in each direction, and is too short to extend the election timeout.
+/// A peer's silence of this many ticks ends a sleep. It covers a heartbeat in each direction, and is too short to extend the election
+/// timeout.
 const SILENT_TICKS_MAX: u32 = 2 * NODE_HEARTBEAT_TICKS + 1;
 
 /// The part of a sleeping replica that still gets ticks.
@@ -40,12 +41,12 @@ impl Sleep {
         self.last
     }
 
-    /// The nodes that need those heartbeats.
+    /// The nodes that need a node heartbeat for this group.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.iter().map(|peer| peer.node)
     }
 
-    /// The ticks that it has taken.
+    /// The ticks since the sleep began.
     #[must_use]
     pub fn ticks(&self) -> u32 {
         self.ticks
@@ -58,7 +59,7 @@ impl Sleep {
         self.peers.iter().any(|peer| peer.silent_ticks >= SILENT_TICKS_MAX) && !planted("SleepThroughSilence")
     }
 
-    /// Takes a tick in place of the replica.
+    /// Counts a tick on behalf of the sleeping replica.
     pub fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
         for peer in &mut self.peers {
@@ -66,7 +67,7 @@ impl Sleep {
         }
     }
 
-    /// Takes a node heartbeat in place of the replica.
+    /// Handles a node heartbeat on behalf of the sleeping replica.
     pub fn hear(&mut self, from: NodeId, last: EntryId) {
         if last == self.last
             && let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == from)

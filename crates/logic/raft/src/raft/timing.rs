@@ -9,7 +9,7 @@ use super::SILENT_TICKS;
 const ELECTION_TICKS_MAX: u32 = 4 * SILENT_TICKS;
 /// A longer sync counts as this long.
 const SYNC_TICKS_MAX: u32 = 10 * SILENT_TICKS;
-/// The measured delay falls by one tick in so many ticks.
+/// The measured delay decays by one tick after each interval of this many ticks.
 const DECAY_TICKS: u32 = 10;
 
 #[derive(Default)]

@@ -21,7 +21,7 @@ use super::pool::{Candidate, Pool, UNJUDGED};
 use crate::message::{Band, ShardId, ShardSize};
 use crate::sizes::{SharedLimit, SizeReport};
 
-/// The pools of a bucket have this many keys together, and each has a number in this range.
+/// The pools of a bucket hold this many keys together, and each holds between `POOL_KEYS_MIN` and `POOL_KEYS_MAX`.
 const BUCKET_POOL_KEYS: usize = 4096;
 const POOL_KEYS_MIN: usize = 256;
 const POOL_KEYS_MAX: usize = 1024;
@@ -29,9 +29,9 @@ const POOL_KEYS_MAX: usize = 1024;
 const SURVEY_KEYS: usize = 128;
 /// No key leaves before this many samples, because a sample of large values has only one key.
 const FIRST_SAMPLES: u64 = 16;
-/// No band has more keys than the pool divided by this. The first ones have a single key.
+/// No band has more keys than the pool size divided by this. The first bands have a single key.
 const BAND_DIVISOR: usize = 8;
-/// Under `volatile-ttl`, the keys that were written last leave after all others. They are the pool divided by this.
+/// Under `volatile-ttl`, the most recently written keys are evicted last. Their number is the pool size divided by this.
 ///
 /// Redis finds a new key only with its samples, five for each eviction. In an exact order, a key with a short TTL would leave before
 /// its first read.
@@ -39,18 +39,18 @@ const YOUNG_DIVISOR: usize = 5;
 const YOUNG_RANK: u64 = 1 << 63;
 /// Ranks are not renewed while the recent loss of a shard and the excess of all shards both exceed its size divided by this.
 const CALM_DIVISOR: u64 = 16;
-/// Each survey forgets the recent loss divided by this.
+/// Each survey that keeps the ranks reduces the recent loss by that loss divided by this.
 const FORGETTING_DIVISOR: u64 = 8;
 /// Sampling earns credit, and each eviction spends this much.
 const CREDIT_PER_EVICTION: usize = 10 * CREDIT_PER_CANDIDATE;
-/// Any other record earns 1, which bounds the search where candidates are rare.
+/// The credit for a sampled candidate. Any other record earns 1, which bounds the search where candidates are rare.
 const CREDIT_PER_CANDIDATE: usize = 64;
-/// So many bytes earn 1 too, which bounds the search among large values.
+/// Sampling this many bytes earns 1 credit, which bounds the search among large values.
 const BYTES_PER_CREDIT: usize = 8 * 1024;
-/// The work of one proposal, in records and KiB that it samples. Only a debt makes it exceed the first number.
+/// The usual work of one proposal, in sampled records plus KiB. Only a debt makes it exceed this, up to `WORK_MAX`.
 const USUAL_WORK: usize = 4 * 1024;
 const WORK_MAX: usize = 32 * 1024;
-/// Each byte that a write adds must be repaid by evicting so many, so a shard above its limit shrinks under any load.
+/// Each byte that a write adds must be repaid by evicting this many bytes, so a shard above its limit shrinks under any load.
 const DEBT_PER_BYTE: u64 = 2;
 
 /// The size of a shard before a proposal, and its limit.
@@ -65,7 +65,7 @@ pub(super) struct Fill<'f> {
 pub(super) struct Evictor {
     ranking: Ranking,
     pool: Pool,
-    /// The keys that it has taken out of the pool because of their locks. The next proposal puts them back.
+    /// The keys taken out of the pool because they are locked. The next proposal puts them back.
     locked: Vec<Bytes>,
     credit: usize,
     samples: u64,
@@ -93,16 +93,16 @@ struct Ranking {
 
 #[derive(Default)]
 struct Survey {
-    /// Those of the last survey, less the bytes that were evicted since. `None` far from the limit.
+    /// The bands of the last survey, less the bytes evicted since. `None` far from the limit.
     bands: Option<Vec<Band>>,
     /// Keys up to this rank may leave even if another shard seems to have a colder one. A sample cannot tell them apart.
     tolerated_rank: u64,
     is_due: bool,
-    /// The live bytes of the shard at that survey, less the same bytes.
+    /// The live bytes of the shard at the last survey, less the bytes evicted since.
     bytes: u64,
-    /// About the rank of a key that was written just after it.
+    /// The approximate rank of a key that was written just after the last survey.
     new_rank: u64,
-    /// The number of changes since then.
+    /// The number of changes since the last survey.
     changes: usize,
 }
 
@@ -124,14 +124,14 @@ struct Effort {
 /// Why a proposal evicts no more.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
-    /// A transaction has locked all keys that it could take.
+    /// Transactions have locked all keys that the proposal could evict.
     Locked,
-    /// It has met its quota, or its other keys are hotter than those of another shard.
+    /// The shard has met its quota, or its remaining keys are hotter than those of another shard.
     Done,
     AwaitsSweep,
-    /// It has done its share of the work.
+    /// The proposal has used up its work budget.
     Paused,
-    /// It has found no candidate, but has not seen all keys yet.
+    /// The proposal has found no candidate, but has not seen all keys yet.
     Searching,
     Stuck,
 }
@@ -232,7 +232,7 @@ impl Evictor {
         self.survey.is_due = true;
     }
 
-    /// What the other shards must know of this one, which stores this many bytes.
+    /// The size report for the other shards. `bytes` is the stored size of this shard.
     pub(super) fn report(&self, bytes: u64) -> SizeReport {
         let size = ShardSize { bytes: bytes.saturating_sub(self.dead_bytes()), is_stuck: self.is_stuck() };
         SizeReport { size, bands: self.bands_of(size.bytes).map(Arc::from) }
@@ -426,14 +426,14 @@ impl Evictor {
         }
     }
 
-    /// Notes that a key must be read again, if it lies in the pool's arc.
+    /// Marks a key to be read again, if it lies in the pool's arc.
     fn doubt(&mut self, position: Position, name: &[u8]) {
         if self.pool.covers(position) {
             self.pool.put(position, UNJUDGED, Candidate::Doubted(Bytes::copy_from_slice(name)));
         }
     }
 
-    /// Reads a key of the pool, and gives it its present place there. Returns the key with its rank, if it may leave.
+    /// Reads a key of the pool, and ranks it again. Returns the key with its rank, if it may be evicted.
     fn judge(
         &mut self,
         proposal: &mut Proposal<'_>,
@@ -523,7 +523,7 @@ impl Evictor {
         Ok(())
     }
 
-    /// Sums up the pool. Each of its keys stands for an equal number of the shard's keys.
+    /// Summarizes the pool as bands. Each key of the pool stands for an equal number of the shard's keys.
     fn estimate_bands(&self, proposal: &Proposal<'_>, live_bytes: u64) -> Vec<Band> {
         let keys: Vec<_> = self.pool.known().collect();
         let sampled_bytes: u64 = keys.iter().map(|(_, key)| key.known_bytes).sum();

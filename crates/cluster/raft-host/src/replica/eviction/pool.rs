@@ -58,7 +58,7 @@ impl Pool {
         self.keys.len()
     }
 
-    /// Whether it has all evictable keys of the shard.
+    /// Whether the pool contains all evictable keys of the shard.
     pub(super) fn is_whole(&self) -> bool {
         self.length == self.circle
     }
@@ -93,7 +93,7 @@ impl Pool {
         }
     }
 
-    /// Shortens the arc until the pool has its size.
+    /// Shortens the arc until the pool holds at most `keys_max` keys.
     pub(super) fn trim(&mut self) {
         while self.keys.len() > self.keys_max {
             let oldest = self.keys.range(self.at(self.tail)..).chain(&self.keys).next();
@@ -110,7 +110,7 @@ impl Pool {
         self.order.iter().filter_map(|(rank, position)| Some((*position, *rank, &self.keys.get(position)?.1)))
     }
 
-    /// The known ones among them, with their ranks.
+    /// The `Known` candidates with their ranks, the lowest rank first.
     pub(super) fn known(&self) -> impl Iterator<Item = (u64, &EvictableKey)> {
         self.in_order().filter_map(|(_, rank, candidate)| match candidate {
             Candidate::Known(key) => Some((rank, key)),

@@ -144,7 +144,7 @@ fn gc_scan_removes_the_garbage_of_an_earlier_leader() {
 }
 
 impl LeaderId {
-    /// Runs a command in which `*N` stands for so many elements of a third of a page.
+    /// Runs a command in which `*N` stands for N elements, each a third of a page in size.
     fn command(&mut self, text: &str) {
         let expand = |word: &str| match word.strip_prefix('*') {
             Some(count) => vec![Bytes::from_static(&[7; 300]); count.parse().expect("a count")],

@@ -19,7 +19,7 @@ fn group_with_lease(founders: &[usize]) -> Group {
     group
 }
 
-/// Gives a replica so many ticks that it wants an election, while no time passes.
+/// Gives a replica enough ticks that it wants an election, while no time passes.
 fn hurry(group: &mut Group, at: usize) {
     for _ in 0..2 * SILENT_TICKS {
         group.input(at, Input::Ticked { time_ms: super::group::TIME_MS });

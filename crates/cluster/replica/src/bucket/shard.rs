@@ -31,7 +31,7 @@ use uses::KeyUses;
 /// The state of a leader, such as its locks, belongs to the replica of each shard.
 pub struct ShardState {
     records: Arc<RecordStore>,
-    /// When and how often its keys were used.
+    /// When and how often the bucket's keys were used.
     pub uses: Arc<KeyUses>,
 }
 
@@ -52,12 +52,12 @@ impl ShardState {
     /// The first records of a range. Records on one position stay on one page.
     ///
     /// # Errors
-    /// `Corrupt`: one of them is damaged.
+    /// `Corrupt`: one of the records is damaged.
     pub fn shard_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
         self.short_page(range, limits::PAGE_RECORDS_MAX)
     }
 
-    /// As [`ShardState::shard_page`], for work that requests wait for. The page also ends among many records that were removed lately.
+    /// As [`ShardState::shard_page`], for work that requests wait for. The page also ends early if the scan passes many recent removals.
     ///
     /// # Errors
     /// As [`ShardState::shard_page`].
@@ -65,7 +65,7 @@ impl ShardState {
         self.read_page(limits::PAGE_RECORDS_MAX, |visit| self.engine.scan_briefly(self.id, range, visit))
     }
 
-    /// Replaces the first records of a range by those of `records`, which has all records of the range. Stores `also` in the same
+    /// Replaces the first stored records of a range from `records`, which contains the whole range. Stores `also` in the same
     /// batch. Returns the position of the rest. The caller must count the keys again.
     ///
     /// # Errors
@@ -106,7 +106,8 @@ impl ShardState {
         Ok(next)
     }
 
-    /// Whether the disk would still accept all writes with so many bytes less. Unlike a refused write, the question makes no room scarce.
+    /// Whether the disk would still accept all writes if `bytes` more were in use. Unlike a rejected write, asking does not mark the disk
+    /// as short of space.
     pub fn has_headroom(&self, bytes: u64) -> bool {
         let space = self.engine.space();
         self.engine.room(0) == Room::Ample
@@ -153,7 +154,7 @@ impl ShardState {
             for at in guard.expiries.take_passed(limits::PAGE_RECORDS_MAX.saturating_sub(names.len()), now_ms)
             {
                 let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
-                    // The time stays noted until the entry that removes the value is applied.
+                    // The expiry time stays in the index until the entry that removes the value is applied.
                     if let Some(end) = self.decode(position, name, record).and_then(|cell| cell.first_end()) {
                         guard.expiries.add(end, position, name);
                         names.extend((end <= now_ms).then(|| Bytes::copy_from_slice(name)));

@@ -22,7 +22,7 @@ use crate::requests::item::transaction::TransactionItem;
 use loan::Loan;
 pub(crate) use loan::{Lender, Lost};
 
-/// A pipeline with room for more requests is not kept for later commands.
+/// The largest capacity, in requests, with which a pipeline is reused for later commands.
 const REQUESTS_KEPT: usize = 4;
 /// The first byte of an outcome in a list.
 const SUCCEEDED: u8 = 0;
@@ -33,7 +33,7 @@ pub trait ShardRouter: Send + Sync {
     /// Takes a pipeline, and answers it by its deadline. This node's own replica may answer its first reads at once.
     fn submit(&self, pipeline: Box<Pipeline>);
 
-    /// Takes the rest of a pipeline. It must not lock the replica, which may be the caller.
+    /// Takes the rest of a pipeline. An implementation must not lock the replica, which may be the caller.
     fn resume(&self, pipeline: Box<Pipeline>);
 }
 
@@ -44,7 +44,7 @@ pub struct ShardAddress {
     pub bucket: BucketId,
     /// The number of the shard in its bucket.
     pub shard: u8,
-    /// The number of shards that the bucket had then.
+    /// The number of shards that the bucket had when this address was computed.
     pub of: u8,
 }
 
@@ -60,24 +60,25 @@ pub enum Encoding {
 /// Requests for one shard, in order.
 pub struct Pipeline {
     requests: VecDeque<Item>,
-    /// The shard of its last job, or of its first one.
+    /// The shard of the pipeline's latest job, or of its first job if none has run yet.
     address: ShardAddress,
-    /// The rules of its bucket. Only the node of its client knows them.
+    /// The rules by which the bucket keeps keys in one shard. Only the client's node knows them.
     together: Together,
-    /// Present while it is away from a connection whose commands it has.
+    /// Returns the pipeline to the connection whose commands it contains. Present while the pipeline is away from that connection.
     loan: Option<Loan<Box<Self>>>,
     /// The batches with an outcome, in order.
     answered: VecDeque<Box<BatchItem>>,
-    /// Whether its caller has sent pipelines to other shards just before it.
+    /// Whether the caller has sent pipelines to other shards just before this one.
     is_last_of_several: bool,
-    /// Whether its last job has made progress in time, so that the next one gets a whole timeout.
+    /// Whether the last job has made progress in time, so that the next job gets a whole timeout.
     renews_deadline: bool,
     /// The number of requests that the last attempt has sent or run. The job's outcome applies only to them.
     attempted: Option<usize>,
-    /// The first message decides it, because a later attempt may get the response from that message's receipt.
+    /// The format of the forwarded job. The first message fixes it, because a later attempt may get the response from that message's
+    /// receipt.
     encoding: Option<Encoding>,
     is_read: bool,
-    /// Whether its shard has split, so that its requests may belong to several.
+    /// Whether the shard has split, so that the requests may belong to several shards.
     is_divided: bool,
     deadline: Moment,
     timeout: Duration,
@@ -95,7 +96,8 @@ pub struct EncodedOutcomes {
 }
 
 impl Requests {
-    /// Sends the requests for strong buckets to this router from now on. The router uses the requests itself, so it comes later.
+    /// Sends the requests for strong buckets to this router from now on. The router depends on [`Requests`], so it is set after
+    /// construction.
     pub fn route_with(&self, router: Weak<dyn ShardRouter>) {
         self.shards.get_or_init(|| router);
     }
@@ -128,7 +130,7 @@ impl Pipeline {
         })
     }
 
-    /// The rules by which its bucket keeps keys in one shard.
+    /// The rules by which the pipeline's bucket keeps keys in one shard.
     #[must_use]
     pub fn together(&self) -> &Together {
         &self.together
@@ -158,7 +160,7 @@ impl Pipeline {
         self.address
     }
 
-    /// Its bucket.
+    /// The bucket of the pipeline's requests.
     #[must_use]
     #[inline]
     pub fn bucket(&self) -> BucketId {
@@ -175,7 +177,7 @@ impl Pipeline {
         !self.requests.iter().all(Item::is_read)
     }
 
-    /// Lets it return to its connection, if it has commands.
+    /// Arranges for the pipeline to return to its connection, if it contains a batch of commands.
     #[inline]
     pub(crate) fn lend_from(&mut self, lender: &mut Option<Lender<Box<Self>>>) {
         if self.requests.iter().any(|item| matches!(item, Item::Batch(_))) {
@@ -183,7 +185,7 @@ impl Pipeline {
         }
     }
 
-    /// Whether its caller has sent pipelines to other shards just before it.
+    /// Whether the caller has sent pipelines to other shards just before this one.
     #[must_use]
     pub fn is_last_of_several(&self) -> bool {
         self.is_last_of_several
@@ -205,7 +207,7 @@ impl Pipeline {
         self.answered.pop_front()
     }
 
-    /// Puts the rest of some commands back to their place. They get a whole timeout, however long their client has waited.
+    /// Puts the remaining commands of a batch back at the front. They get a whole timeout, however long their client has waited.
     pub(crate) fn push_front(&mut self, mut request: Item) {
         if self.address.of > 1 {
             request.note_places(&self.together, self.address.shard, self.address.of);
@@ -214,7 +216,7 @@ impl Pipeline {
         self.renews_deadline = true;
     }
 
-    /// The epoch of the layout under which its first request has entered this node.
+    /// The epoch of the layout under which the pipeline's first request has entered this node.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.epoch
@@ -267,7 +269,7 @@ impl Pipeline {
         self.timeout
     }
 
-    /// Moves the deadline, because its leader is at work on it.
+    /// Extends the deadline, because the shard's leader is working on the pipeline.
     pub fn postpone(&mut self, deadline: Moment) {
         self.deadline = self.deadline.max(deadline);
     }
@@ -280,13 +282,13 @@ impl Pipeline {
         self.attempted.unwrap_or_else(|| if ends_at_first() { 1 } else { self.len() })
     }
 
-    /// The requests, for the leader. It must then call [`Pipeline::note_ran`].
+    /// The requests, for the leader to run. The leader must then call [`Pipeline::note_ran`].
     #[inline]
     pub fn requests_mut(&mut self) -> impl Iterator<Item = &mut Item> {
         self.requests.iter_mut()
     }
 
-    /// The shard of its next job, if the bucket has so many shards now. That job ends before the first request for another one.
+    /// The shard of the next job, given the bucket's current number of shards. That job ends before the first request for another shard.
     #[inline]
     pub fn place(&mut self, shards: u8) -> u8 {
         self.is_divided |= self.address.of != shards;
@@ -314,13 +316,13 @@ impl Pipeline {
         self.is_divided && self.requests.front().is_some_and(|request| request.state().is_elsewhere)
     }
 
-    /// Submits it again after a job without any effect, because its shard has split.
+    /// Resubmits the pipeline after a job that had no effect because its shard had split.
     pub fn reroute(mut self: Box<Self>, requests: &Requests) {
         self.renews_deadline = false;
         self.resume(requests);
     }
 
-    /// Whether its first request is a transaction across shards. Its own node runs that, and then resumes the others.
+    /// Whether the first request is a transaction across shards. The client's node runs that transaction, and then resumes the rest.
     #[must_use]
     #[inline]
     pub fn begins_across_shards(&self) -> bool {
@@ -337,7 +339,7 @@ impl Pipeline {
         self.attempted = Some(count);
     }
 
-    /// Forgets a run that does not count.
+    /// Discards the outcomes of the last run.
     pub fn forget_run(&mut self) {
         self.attempted = None;
         self.requests.iter_mut().for_each(|item| item.set_outcome(Ok(())));
@@ -408,7 +410,7 @@ impl Pipeline {
         }
     }
 
-    /// Returns it to its connection if that has replies to take. Otherwise submits the rest.
+    /// Returns the pipeline to its connection if there are replies to collect. Otherwise submits the rest.
     #[inline]
     fn go_on(mut self: Box<Self>, requests: &Requests, renews_deadline: bool) {
         self.renews_deadline = renews_deadline;
@@ -431,7 +433,7 @@ impl Pipeline {
         }
     }
 
-    /// Submits the unanswered requests from a task that may hold their replica.
+    /// Submits the unanswered requests from a task that may hold the lock of their replica.
     fn resume(mut self: Box<Self>, requests: &Requests) {
         self.begin_job(requests);
         match requests.shards.get().and_then(Weak::upgrade) {
@@ -478,7 +480,7 @@ impl Pipeline {
         let mut has_ended = first.ends_job();
         for request in requests {
             let end = bytes.len();
-            // Such a request is the first one of the next job, which reports its error.
+            // A request that is left out here begins the next job, which also reports any error in encoding it.
             if std::mem::replace(&mut has_ended, request.ends_job())
                 || request.leaves_shard()
                 || end > JOB_BYTES
@@ -533,7 +535,7 @@ impl Pipeline {
     /// Stores the outcomes that a leader has sent.
     ///
     /// # Errors
-    /// `OutcomeUnknown`: they are invalid.
+    /// `OutcomeUnknown`: the response is invalid.
     pub fn take_response(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let invalid = || Error::new(ErrorKind::OutcomeUnknown, "the leader sent an invalid response");
         for (index, request) in self.requests.iter_mut().enumerate() {

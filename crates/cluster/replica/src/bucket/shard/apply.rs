@@ -23,16 +23,17 @@ use crate::failure::stored;
 /// A committed entry.
 #[derive(Clone, Copy)]
 pub struct Committed<'e> {
-    /// Its changes.
+    /// The encoded changes of the entry.
     pub changes: &'e Bytes,
-    /// The state of the replica's records before it.
+    /// The state of the replica's records before the entry.
     pub fetching: &'e Fetching,
-    /// The writes to the log that the engine must get together with its records.
+    /// The writes to the log that the engine must get together with the entry's records.
     pub notes: &'e [Write<'e>],
 }
 
 impl StagedEntry {
-    /// Describes an entry whose changes the table has. `positions` is empty, or has the position of each change besides the blanks.
+    /// Describes an entry whose changes are already in the table. `positions` is empty, or yields the position of each change besides the
+    /// blanks.
     pub(super) fn of_leader(changes: &Bytes, mut positions: impl Iterator<Item = Position>) -> Self {
         let mut entry = Self { changes: changes.clone(), ..Self::default() };
         let mut names = SpliceNames::default();
@@ -63,7 +64,7 @@ impl StagedEntry {
             self.flush_mark = Some((position(), record.map(|record| self.changes.slice_ref(record))));
         }
         if change.begins_flush() {
-            // It also ends the keys that this entry has written so far.
+            // The flush also deletes the keys that this entry has written so far.
             self.counted.clear();
             self.begins_flush = true;
         }
@@ -71,9 +72,9 @@ impl StagedEntry {
 }
 
 impl ShardState {
-    /// Applies the next entry of the shard with this table. Returns the memory of the table.
+    /// Applies the next entry of the shard with this table. Returns the table's memory use.
     ///
-    /// If a leader has staged other changes, it has lost them to this entry, and they are dropped.
+    /// If this replica has staged other changes as a leader, this entry supersedes them, and they are dropped.
     ///
     /// # Errors
     /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the base of a splice cannot be read. Either way,
@@ -97,7 +98,7 @@ impl ShardState {
         staged.and_then(|entry| self.commit(table, &entry, notes)).inspect_err(|_| table.unstage())
     }
 
-    /// Makes the changes of another replica's entry. After an error, the caller must take them back.
+    /// Makes the changes of another replica's entry. After an error, the caller must undo them.
     fn stage(&self, table: &ShardTable, changes: &Bytes, fetching: &Fetching) -> Result<StagedEntry, Error> {
         let mut entry =
             StagedEntry { changes: changes.clone(), bytes: changes.len(), ..StagedEntry::default() };

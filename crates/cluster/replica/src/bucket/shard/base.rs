@@ -1,4 +1,4 @@
-//! The records on which a proposal or a transaction runs: the applied ones, under the entries that a leader has in flight.
+//! The records on which a proposal or a transaction runs: the applied records, overlaid by a leader's entries in flight.
 
 use std::cell::Cell as Flag;
 
@@ -25,9 +25,9 @@ enum Overlay<'b> {
     None,
     /// The table of a leader that has no entry in flight.
     Drained(&'b ShardTable),
-    /// The same with such entries. The flag is set once a result may depend on them.
+    /// The table of a leader that has entries in flight. The flag is set once a result may depend on them.
     InFlight(&'b ShardTable, &'b Flag<bool>),
-    /// It replaces all stored records, because they belong to other nodes.
+    /// The records of a transaction across shards. They replace all stored records, because they belong to other nodes.
     Fetched(&'b Fetched),
 }
 
@@ -53,20 +53,20 @@ impl<'b> Base<'b> {
         Self { bucket, overlay: Overlay::Fetched(fetched) }
     }
 
-    /// Present in a transaction across shards.
+    /// The fetched records, in a transaction across shards.
     #[inline]
     pub(super) fn fetched(self) -> Option<&'b Fetched> {
         if let Overlay::Fetched(fetched) = self.overlay { Some(fetched) } else { None }
     }
 
-    /// The table with the entries in flight. The caller counts as having seen them.
+    /// The table with the entries in flight. Notes that the caller's result may depend on those entries.
     fn in_flight(self) -> Option<&'b ShardTable> {
         let Overlay::InFlight(table, is_seen) = self.overlay else { return None };
         is_seen.set(true);
         Some(table)
     }
 
-    /// Whether these are the stored records.
+    /// Whether the base is just the stored records, with nothing overlaid.
     pub(super) fn is_stored(self) -> bool {
         matches!(self.overlay, Overlay::None | Overlay::Drained(_))
     }
@@ -76,7 +76,7 @@ impl<'b> Base<'b> {
         self.in_flight();
     }
 
-    /// Shows `with` the record that the entries in flight leave, if they change it.
+    /// Calls `with` on a record as it is after the entries in flight, if they change it.
     #[inline(always)]
     fn with_changed<R>(
         self,
@@ -95,7 +95,7 @@ impl<'b> Base<'b> {
         }
     }
 
-    /// The record that the entries in flight leave, if they change it.
+    /// A record as it is after the entries in flight, if they change it.
     pub(super) fn changed(self, name: &[u8]) -> Option<Option<Bytes>> {
         if self.is_stored() {
             return None;
@@ -103,7 +103,7 @@ impl<'b> Base<'b> {
         self.with_changed(Position::of(name), name, |record| record.map(Bytes::copy_from_slice))
     }
 
-    /// Whether they change it. Unlike [`Base::changed`], this takes no longer for a record that has many changes.
+    /// Whether the entries in flight change a record. Unlike [`Base::changed`], this takes no longer for a record that has many changes.
     pub(super) fn is_changed(self, name: &[u8]) -> bool {
         let Overlay::InFlight(table, is_seen) = self.overlay else { return self.changed(name).is_some() };
         let is_changed =
@@ -112,7 +112,7 @@ impl<'b> Base<'b> {
         is_changed
     }
 
-    /// The chosen names among those of the records that the entries in flight change.
+    /// The names of the records that the entries in flight change, filtered by `is_chosen`.
     pub(super) fn changed_names(self, is_chosen: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
         let Some(table) = self.in_flight() else { return Vec::new() };
         table.rows().names_in_flight().filter(|name| is_chosen(name)).map(Bytes::copy_from_slice).collect()
@@ -177,7 +177,8 @@ impl<'b> Base<'b> {
         Ok(copy)
     }
 
-    /// Whether a key has a cell that `counts`, after the clearings of `header`. `None` if so many stored records do not tell.
+    /// Whether a key has a cell for which `counts` holds, once the clearings in `header` are applied. `None` if a scan of `records_max`
+    /// stored records, or damage, leaves that open.
     pub(super) fn has_cell(
         self,
         name: &[u8],

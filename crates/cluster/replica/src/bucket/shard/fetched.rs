@@ -1,7 +1,7 @@
 //! The records that a transaction across shards has locked and fetched. Its request runs on them alone.
 //!
-//! Services cannot wait for a record. So one that is missing reads as absent or as a guess, and is noted. The coordinator drops such a run,
-//! fetches all that it has missed, and runs the request again. If each key names the next one, a run may instead wait for its records.
+//! Services cannot wait for a record. So a missing record reads as absent or as a guess, and is noted. The coordinator drops that run,
+//! fetches all that the run missed, and runs the request again. If each key names the next one, a run may instead wait for its records.
 //!
 //! Invariant: a run without a miss has seen only what the leaders have sent under the locks of the transaction.
 
@@ -19,21 +19,21 @@ use slipring_service::Cell;
 
 use guesses::Guesses;
 
-/// One run notes at most so many misses.
+/// The most misses that one run notes.
 const MISSES_MAX: usize = 64 * 1024;
 /// One run notes at most this many uses of keys.
 const USES_MAX: usize = 64 * 1024;
 /// The memory of a record besides its name and its bytes.
 const RECORD_BYTES: usize = 96;
-/// From so many rounds with a missing page of one collection on, its other pages are fetched too. Fewer suit a search in a tree.
+/// Once this many rounds have missed a page of one collection, its other pages are prefetched. A search in a tree needs fewer rounds.
 const ROUNDS_BEFORE_PREFETCH: usize = 4;
 /// The bytes of a listing are this times the square of its rounds. So a walk through n bytes takes rounds like the cube root of n, and
 /// a few searches in a large collection fetch little of it.
 const LISTING_UNIT_BYTES: usize = 512;
 const LISTING_BYTES: RangeInclusive<usize> = 16 * 1024..=8 * 1024 * 1024;
-/// A listing that is needed whole begins as if it had so many rounds.
+/// A listing that is needed whole is sized from the start as if it had taken this many rounds.
 const ROUNDS_OF_WHOLE_LISTING: usize = 32;
-/// No page is fetched in advance beyond this size.
+/// No page is prefetched once the fetched records take this many bytes.
 const PREFETCHED_BYTES_MAX: usize = 96 * 1024 * 1024;
 
 /// The protocol version from which leaders know [`Wanted::Limit`] and the questions after it.
@@ -46,23 +46,24 @@ pub enum Wanted {
     Record(Bytes),
     /// The next cells of a key or an object.
     Cells {
-        /// The name of its header.
+        /// The name of the header of that key or object.
         owner: Bytes,
         /// The first position.
         from: Position,
-        /// The answer ends once it has so many bytes.
+        /// The size at which the answer ends.
         bytes: usize,
     },
     /// The next keys of the shard.
     Keys {
         /// The first position.
         from: Position,
-        /// The answer ends once it has so many bytes.
+        /// The size at which the answer ends.
         bytes: usize,
     },
     /// The number of keys in the shard that begins at this position.
     Count(Position),
-    /// If the answers to the other questions have more bytes, the leader sends only [`Found::TooLarge`]. It grants the locks in any case.
+    /// Limits the answers to the other questions: above `bytes`, the leader sends only [`Found::TooLarge`]. It grants the locks in any
+    /// case.
     Limit {
         /// A position in the shard.
         shard: Position,
@@ -75,7 +76,7 @@ pub enum Wanted {
     Length(Bytes),
 }
 
-/// An answer of that leader. New variants must come at the end.
+/// The answer of a shard's leader to a [`Wanted`]. New variants must come at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Found {
     /// A name, and its record if there is one.
@@ -93,24 +94,24 @@ pub enum Found {
     Keys(RangeInclusive<Position>, Vec<Bytes>),
     /// The start of the shard, and the number of its keys if that is known without a scan.
     Count(Position, Option<u64>),
-    /// The answers would have so many bytes, which is above their limit.
+    /// The answers would take this many bytes, which exceeds the [`Wanted::Limit`].
     TooLarge(usize),
 }
 
-/// What one attempt of a transaction knows.
+/// The records, listings and counts that one attempt of a transaction has fetched.
 pub struct Fetched {
     /// The latest known revision of each shard.
     revisions: Vec<u64>,
     records: RefCell<HashMap<Bytes, Option<Bytes>, RandomState>>,
     cells: BTreeMap<Bytes, CellListing>,
-    /// The names of the keys in some ranges, by their starts. Each has its end.
+    /// The listed ranges by their first position, each with its last position and the names of its keys.
     keys: BTreeMap<Position, (Position, Vec<Bytes>)>,
     counts: BTreeMap<Position, Option<u64>>,
     bytes: usize,
     missing: RefCell<BTreeSet<Wanted>>,
     guesses: Option<Guesses>,
     chase: Option<Chase>,
-    /// The keys that the latest run has used. They count only if its result does.
+    /// The keys that the latest run has used. The uses count only if the run's result is kept.
     uses: RefCell<Vec<Position>>,
 }
 
@@ -119,20 +120,20 @@ pub type FetchNow = Box<dyn Fn(&[u8]) -> Option<Vec<Found>> + Send>;
 
 struct Chase {
     fetch: FetchNow,
-    /// The pages that it has fetched since the last key. Listings serve a walk through a collection better.
+    /// The number of pages that the run has fetched since the last key. Listings serve a walk through a collection better.
     pages: cell::Cell<usize>,
 }
 
 struct CellListing {
-    /// `None` once it is complete.
+    /// The position at which the listing continues. `None` once it is complete.
     next: Option<Position>,
     names: Vec<Bytes>,
-    /// The rounds that have missed one of its cells.
+    /// The number of rounds that have missed a cell of the listed key or object.
     rounds: usize,
 }
 
 impl Wanted {
-    /// A position in the shard that answers it.
+    /// A position in the shard that must answer this question.
     #[must_use]
     pub fn position(&self) -> Position {
         match self {
@@ -144,7 +145,7 @@ impl Wanted {
 }
 
 impl Found {
-    /// Its memory, about.
+    /// The approximate memory use, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -165,7 +166,7 @@ impl CellListing {
 }
 
 impl Fetched {
-    /// For a bucket with so many shards.
+    /// An empty set of records, for a bucket with the given number of shards.
     #[must_use]
     pub fn new(shards: u8) -> Self {
         Self {
@@ -188,7 +189,9 @@ impl Fetched {
         self.guesses = Some(Guesses::new());
     }
 
-    /// Lets a run fetch its records at once, until it first misses one. Its result means nothing, because the revisions and the time
+    /// Lets a run fetch each record as it reads it, until its first miss.
+    ///
+    /// The run's result is invalid, because the revisions and the time
     /// of its proposal are older than those records. Afterwards, pass all answers to [`Fetched::add`].
     pub fn set_chase(&mut self, fetch: Option<FetchNow>) {
         self.chase = fetch.map(|fetch| Chase { fetch, pages: cell::Cell::new(0) });
@@ -206,7 +209,7 @@ impl Fetched {
         self.records.borrow().len()
     }
 
-    /// Its memory, about.
+    /// The approximate memory use, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -224,7 +227,7 @@ impl Fetched {
         self.uses.take()
     }
 
-    /// Adds the answers of a shard, which was at this revision then.
+    /// Adds the answers of a shard, which was at `revision` when it answered.
     pub fn add(&mut self, shard: u8, revision: u64, answers: Vec<Found>) {
         if let Some(known) = self.revisions.get_mut(usize::from(shard)) {
             *known = revision;
@@ -264,7 +267,7 @@ impl Fetched {
         deadlines.any(|at| times.contains(&at))
     }
 
-    /// Whether the current run has missed something, so that its result means nothing.
+    /// Whether the current run has missed something, so that its result is invalid.
     #[must_use]
     pub fn has_missed(&self) -> bool {
         !self.missing.borrow().is_empty()
@@ -276,7 +279,7 @@ impl Fetched {
         self.missing.borrow().len() >= MISSES_MAX
     }
 
-    /// Ends a run. Returns what it has missed, and what the next one will probably need.
+    /// Ends a run. Returns what the run has missed, and what the next run will probably need.
     pub fn take_missing(&mut self) -> Vec<Wanted> {
         if let Some(guesses) = &mut self.guesses {
             guesses.end_run();
@@ -339,7 +342,7 @@ impl Fetched {
         self.guesses.as_ref().filter(|_| record_name::is_key(name))?.guess(name).cloned()
     }
 
-    /// The outer `None` means that the record is still unknown.
+    /// Fetches a record while the run waits, if that is allowed. The outer `None` means that the record is still unknown.
     fn fetch_now(&self, name: &[u8]) -> Option<Option<Bytes>> {
         let Chase { fetch, pages } = self.chase.as_ref().filter(|_| !self.has_missed())?;
         pages.update(|pages| if record_name::is_key(name) { 0 } else { pages + 1 });
@@ -382,7 +385,7 @@ impl Fetched {
         let shard = Position::of_shard(from.shard(self.shards()), self.shards());
         let rounds = self.keys.range(shard.clone()).count();
         self.miss(Wanted::Keys { from, bytes: listing_bytes(ROUNDS_OF_WHOLE_LISTING * rounds) });
-        // The run goes on in the next shard, so that one round serves all.
+        // The run goes on in the next shard, so that one round lists the keys of all shards.
         (&[], *shard.end())
     }
 

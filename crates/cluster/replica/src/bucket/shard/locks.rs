@@ -1,10 +1,10 @@
-//! The locks of transactions across shards, as the leader of one shard keeps them. It reads no clock.
+//! The locks of transactions across shards, as the leader of one shard keeps them. This module reads no clock.
 //!
 //! A request within the shard takes no lock, because it runs at once. It only waits for the locks of others. Conflicts follow
 //! *wound-wait*: an older request takes the locks of a younger transaction away, unless that one has prepared, and a younger request
 //! waits. A prepared transaction waits for no lock, so there is no deadlock.
 //!
-//! Invariant: a holder has had each of its locks without a break. If it loses one, it loses all.
+//! Invariant: a transaction has held each of its locks without a break. If it loses one lock, it loses all.
 //! Source: Rosenkrantz, Stearns and Lewis, "System level concurrency control for distributed database systems" (1978).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,16 +26,16 @@ pub enum Target {
 /// Whether a lock admits other readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// It does.
+    /// Other readers may hold the lock too.
     Shared,
-    /// It does not.
+    /// No other transaction may hold the lock.
     Exclusive,
 }
 
 /// Orders requests in a conflict. A transaction keeps its age when it is repeated, so it becomes the oldest in the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Age {
-    /// The Unix millisecond of its start.
+    /// The Unix millisecond at which the request started.
     pub since_ms: u64,
     /// Breaks a tie.
     pub first_attempt: TransactionId,
@@ -44,23 +44,23 @@ pub struct Age {
 /// A request that needs keys.
 #[derive(Clone, Copy, Debug)]
 pub struct Contender {
-    /// Absent for a request within the shard.
+    /// The id of the transaction. Absent for a request within the shard.
     pub id: Option<TransactionId>,
-    /// Its age.
+    /// The request's age, which decides conflicts.
     pub age: Age,
-    /// How it uses the keys.
+    /// Whether the request needs the keys shared or exclusively.
     pub mode: Mode,
 }
 
-/// Why a request could not use a key. It has had no effect.
+/// Why a request could not use a key. The request has had no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// It must wait until a lock on one of these is released.
+    /// The request must wait until a lock on one of these targets is released.
     Locked(SmallVec<Target, 2>),
-    /// It needs a later proposal, because the last change of the key is too new: a transaction's entry is not applied, or the waiters
-    /// of the key are not woken.
+    /// The request needs a later proposal, because the last change of the key is too new: a transaction's entry is not applied, or the
+    /// waiters of the key are not woken.
     Unapplied,
-    /// It would empty a key whose data has woken a blocked client.
+    /// The request would empty a key whose data has woken a blocked client.
     Awaited,
 }
 
@@ -137,7 +137,7 @@ impl Locks {
         self.holders_of(target).next().is_some()
     }
 
-    /// Lets a request use some targets at once, if it may take the locks that are in its way.
+    /// Wounds the younger transactions whose locks conflict with a request. Returns `false`, and wounds none, if the request must wait.
     pub fn clear_way(&mut self, targets: &[Target], contender: Contender) -> bool {
         let mut in_the_way = SmallVec::<TransactionId, 2>::new();
         for id in targets.iter().flat_map(|target| self.holders_of(*target)) {
@@ -156,7 +156,7 @@ impl Locks {
         true
     }
 
-    /// Gives a transaction all of some locks, or none.
+    /// Grants a transaction the locks on all `targets`, or on none.
     pub fn acquire(&mut self, id: TransactionId, age: Age, mode: Mode, targets: &[Target]) -> bool {
         let is_new = |target: &&Target| !self.is_held_by(**target, id);
         let mut new: Vec<Target> = targets.iter().filter(is_new).copied().collect();
@@ -171,9 +171,9 @@ impl Locks {
         true
     }
 
-    /// Replaces the locks of a transaction by those of its writes, which nobody can take away.
+    /// Replaces the locks of a transaction by exclusive locks on the targets that it writes. It can no longer be wounded.
     ///
-    /// It has all its locks in every shard by now, so those of its reads have done their work.
+    /// The transaction holds all its locks in every shard by now, so its read locks are no longer needed.
     pub fn prepare(&mut self, id: TransactionId, mut written: Vec<Target>) {
         written.sort_unstable();
         written.dedup();
@@ -212,7 +212,7 @@ impl Locks {
         }
     }
 
-    /// Notes that the stored records have this revision.
+    /// Notes that all changes up to the revision `applied` are applied.
     pub fn note_applied(&mut self, applied: u64) {
         while let Some((revision, target)) =
             self.unapplied_order.pop_front_if(|(revision, _)| *revision <= applied)
@@ -223,7 +223,7 @@ impl Locks {
         }
     }
 
-    /// Whether the stored records may lack a write of a transaction whose client has its reply.
+    /// Whether the stored records may lack a write of a transaction whose client already has its reply.
     #[must_use]
     pub fn is_unapplied(&self, target: Target) -> bool {
         match target {

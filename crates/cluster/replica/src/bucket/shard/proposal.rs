@@ -1,5 +1,5 @@
-//! The next entry of a shard's log, while its leader runs requests. They see the stored records, the entries in flight, and the
-//! changes before theirs.
+//! The next entry of a shard's log, while its leader runs requests. A request sees the stored records, the entries in flight, and the
+//! changes of the requests before it.
 //!
 //! A proposal stores nothing: its changes are the open entry of a table, which it seals at its end. Its cells have one actor, and the
 //! revision of the shard as their counter.
@@ -63,42 +63,42 @@ use open_keys::OpenKeys;
 pub use proposed::{Proposed, TtlChange};
 pub use workspace::Workspace;
 
-/// The buffers of a proposal begin with room for so many changes, and for a record of so many bytes.
+/// The initial capacity of a proposal's buffers: the number of changes, and the bytes of one record.
 const USUAL_CHANGES: usize = 28;
 const USUAL_RECORD_BYTES: usize = 1024;
 
-/// The changes of one entry so far.
+/// A log entry under construction: the changes that its requests have made so far.
 pub struct Proposal<'b> {
     bucket: &'b ShardState,
     base: Base<'b>,
-    /// The table that stages its entry. Present in a proposal of a leader's writes.
+    /// The table that stages the proposal's entry. Present in a proposal of a leader's writes.
     table: Option<&'b ShardTable>,
     has_seen_in_flight: &'b Flag<bool>,
-    /// The positions of its keys.
+    /// The range of positions that the proposal's shard covers.
     shard: RangeInclusive<Position>,
-    /// The revision before its first change.
+    /// The shard's revision before the proposal's first change.
     base_revision: u64,
-    /// Its counter is the revision.
+    /// Builds the changed records. Its counter is the proposal's current revision.
     partition: &'b mut Partition,
     context: Context,
-    /// The room of the other replicas. `None` if the proposal takes no changes.
+    /// Which writes the other replicas have space for. `None` if the proposal is read-only.
     others: Option<Room>,
     /// The purpose of the current request.
     purpose: Purpose,
-    /// Whether the current request replaces strings without a look at them.
+    /// Whether the current request replaces strings without reading them.
     is_blind: bool,
     /// Whether the current transaction contains several commands of a batch.
     is_divisible: bool,
-    /// Present if the bucket has a size limit.
+    /// The growth that the bucket's size limit allows, if the bucket has one.
     allowance: Option<Allowance>,
     writes: &'b mut WriteSet,
     /// Short values that commands have read share this buffer.
     copies: &'b mut BytesMut,
-    /// Present once a command has used a keyspace in a proposal that takes changes.
+    /// The pages and headers that the entry encodes differently. Present once a command has used a keyspace in a proposal of writes.
     open: Option<Box<OpenKeys>>,
-    /// The table with its changes: that of the shard, or one of its own.
+    /// The table that holds the proposal's changes: the shard's table, or a private one.
     rows: &'b Mutex<Table>,
-    /// The bytes of the clean pages that the table keeps afterwards.
+    /// The most bytes of clean pages that the table caches after the proposal.
     cache_bytes_max: usize,
     has_used_cache: bool,
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
@@ -109,38 +109,38 @@ pub struct Proposal<'b> {
     object_shards: u8,
     /// The objects that may have lost their keys.
     doubted_objects: &'b mut BTreeSet<Bytes>,
-    /// The most bytes of its before-images.
+    /// The most bytes of before-images that may precede the entry.
     image_bytes_max: usize,
     /// The headers that belong or have belonged to strings with pages.
     paged_strings: &'b mut BTreeSet<Bytes>,
-    /// The headers of the keys in which it has removed an expired cell, if they end with their last cell.
+    /// The headers of the keys from which the proposal has removed an expired cell, if the bucket deletes a key with its last cell.
     expiring: &'b mut BTreeSet<Bytes>,
     /// The encoded edits of collections, if the entry records them.
     edits: Option<Vec<u8>>,
     /// All results besides the changes.
     made: &'b mut Proposed,
     bytes_read: usize,
-    /// The memory of the request that runs, or that has run last.
+    /// The memory reserved for the current request, or else for the last one.
     memory: Reservation<'b>,
     has_met_expired: bool,
     has_used_keyspace: bool,
-    /// Present while the leader samples the keys of a request.
+    /// The keys that the current request has used. Present while the leader samples them.
     key_sample: Option<Vec<Bytes>>,
-    /// Present on the leader of a bucket with several shards.
+    /// The shard's lock table. Present on the leader if the bucket has several shards.
     locks: Option<&'b mut Locks>,
-    /// Present if blocked clients wait for keys, and the current request must not pass them.
+    /// The keys that blocked clients wait for. Present if the current request must not overtake those clients.
     awaited: Option<&'b dyn AwaitedKeys>,
-    /// The current request, as the locks see it.
+    /// The identity, age and lock mode of the current request.
     contender: Contender,
     obstacle: Option<Obstacle>,
-    /// Whether the current request means the keys of all shards if it lists or counts keys.
+    /// Whether a listing or a count of keys in the current request must cover all shards.
     reaches_all_shards: bool,
     /// Whether a transaction across shards has made a change that consumes no data.
     has_produced: bool,
 }
 
 impl<'b> Proposal<'b> {
-    /// A proposal for reads alone, on the state with this revision. `context.random` is the seed of the requests' numbers.
+    /// A read-only proposal on the state at `revision`. `context.random` seeds the random numbers of its requests.
     #[must_use]
     #[inline(always)]
     pub fn new(
@@ -209,13 +209,13 @@ impl<'b> Proposal<'b> {
         }
     }
 
-    /// Confines it to one of several shards.
+    /// Confines the proposal to one of several shards.
     #[inline]
     pub fn confine_to(&mut self, shard: RangeInclusive<Position>) {
         self.shard = shard;
     }
 
-    /// The positions of its keys.
+    /// The range of positions that the proposal's shard covers.
     #[must_use]
     #[inline]
     pub fn shard(&self) -> RangeInclusive<Position> {
@@ -229,7 +229,7 @@ impl<'b> Proposal<'b> {
         self.object_shards > 1 || self.shard != Position::of_shard(0, 1)
     }
 
-    /// Makes it a proposal of writes. A majority of the replicas has this room.
+    /// Lets the proposal take changes. `others` says which writes a majority of the replicas has space for.
     #[inline]
     pub fn allow_changes(&mut self, others: Room) {
         self.writes.reserve(USUAL_CHANGES);
@@ -237,26 +237,26 @@ impl<'b> Proposal<'b> {
         self.others = Some(others);
     }
 
-    /// Puts it on top of the entries that a table has staged. Its revision must be that of the last one.
+    /// Runs the proposal on top of the entries that `table` has staged. It must start at the revision of the last staged entry.
     ///
-    /// [`Proposal::finish`] then stages its changes too, so they must become the next entry.
+    /// [`Proposal::finish`] then stages the proposal's changes too, so they must become the next entry.
     ///
     /// # Panics
-    /// Its workspace is not [on](Workspace::on) this table.
+    /// The proposal's workspace is not [on](Workspace::on) this table.
     pub fn follow_entries(&mut self, table: &'b ShardTable) {
         assert!(std::ptr::eq(self.rows, &**table.shared_rows()), "a leader edits the table of its shard");
         self.base = Base::after_staged(self.bucket, table, self.has_seen_in_flight);
         self.table = Some(table);
     }
 
-    /// Whether it is a proposal of writes.
+    /// Whether the proposal may write.
     #[must_use]
     #[inline]
     pub fn takes_changes(&self) -> bool {
         self.others.is_some()
     }
 
-    /// The revision before its first change.
+    /// The shard's revision before the proposal's first change.
     #[must_use]
     pub fn base_revision(&self) -> u64 {
         self.base_revision
@@ -267,13 +267,14 @@ impl<'b> Proposal<'b> {
         self.base.see_all();
     }
 
-    /// Whether it runs on the stored records alone. Otherwise it asks that the next proposal does.
+    /// Whether the proposal runs on the stored records alone, with no entry in flight. If not, asks the leader to apply those entries
+    /// before the next proposal.
     pub fn is_drained(&mut self) -> bool {
         self.made.needs_drain |= !self.base.is_stored();
         self.base.is_stored()
     }
 
-    /// Says that all replicas read splices and strings with pages. The leader's log begins after the revision `log_start`.
+    /// Declares that all replicas can read splices and strings with pages. The leader's log begins after the revision `log_start`.
     pub fn allow_splices(&mut self, log_start: u64, image_bytes_max: usize) {
         self.log_start = Some(log_start);
         self.image_bytes_max = image_bytes_max;
@@ -310,7 +311,7 @@ impl<'b> Proposal<'b> {
         self.writes.mark().growth
     }
 
-    /// The Unix time in milliseconds at which its requests run.
+    /// The Unix time in milliseconds at which the proposal's requests run.
     #[must_use]
     #[inline]
     pub fn now_ms(&self) -> u64 {
@@ -340,7 +341,7 @@ impl<'b> Proposal<'b> {
         (self.writes.bytes() + pages + self.edits.as_ref().map_or(0, Vec::len), self.bytes_read)
     }
 
-    /// Whether a proposal for reads has met an expired value since the last call.
+    /// Whether a read-only proposal has found an expired value since the last call.
     #[inline]
     pub fn take_met_expired(&mut self) -> bool {
         std::mem::take(&mut self.has_met_expired)
@@ -391,7 +392,7 @@ impl<'b> Proposal<'b> {
                 Kind::String => {}
                 kind => {
                     self.paged_strings.extend((kind == Kind::PagedString).then(|| name.clone()));
-                    // The caller may replace the header without knowing what it refers to.
+                    // The caller may replace the header without knowing that it refers to an object.
                     self.doubted_objects.extend(record.and_then(Home::in_record).map(|home| home.object));
                 }
             }
@@ -437,7 +438,8 @@ impl<'b> Proposal<'b> {
             Some(difference)
         };
         self.transact(|transaction| transaction.update(position, name, remove))?;
-        // An eviction must know at once what it has freed. Other objects stay in doubt, because a request may yet replace their keys.
+        // An eviction must know at once what it has freed. Other possible orphans are checked later, because a request may yet replace
+        // their keys.
         if let Some(Home { object, .. }) = home {
             self.release_orphan(&object);
         }
@@ -482,7 +484,7 @@ impl<'b> Proposal<'b> {
         Ok(result)
     }
 
-    /// Brings the sweeps and the orders up to date with the changes since a mark.
+    /// Notes the keys that need a sweep, and updates the ordered indexes of cells, for the changes since `mark`.
     #[inline]
     fn follow_changes(&mut self, mark: Mark) {
         if std::mem::take(&mut self.partition.has_dead_cells) {
@@ -498,7 +500,7 @@ impl<'b> Proposal<'b> {
         }
     }
 
-    /// Adds a change of the leader's own, without a check for room. `record` gets its revision.
+    /// Adds a change that the leader makes itself, without checking for space. `record` gets the revision of that change.
     fn put_own(&mut self, name: &[u8], difference: &Difference, record: Option<ShardRecord<'_>>) {
         self.partition.counter += 1;
         let record = record.map(|record| ShardRecord { revision: self.revision(), ..record }.to_vec());

@@ -1,7 +1,7 @@
-//! Applies the splices of an entry to the versions that this replica has: in place to a page in the table, or else to a copy.
+//! Applies the splices (deltas) of an entry to this replica's records: in place to a page in the table, or else to a copy.
 //!
 //! Invariant: a splice is applied only to the version that it names. A record that has missed a splice is never served: either the
-//! replica is about to fetch it, or it is replaced by a damaged record, which survives a restart and is mended like any other damage.
+//! replica is about to fetch it, or it is replaced by a damaged record, which survives a restart and is repaired like any other damage.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -16,15 +16,15 @@ use slipring_storage::Engine;
 use crate::bucket::{RecordStore, decode};
 use crate::failure::is_damage;
 
-/// These bytes are no cell, so every reader treats them as damage.
+/// The record that replaces one that has missed a splice. These bytes do not decode as a cell, so every reader treats them as damage.
 const MISSED_SPLICE: &[u8] = b"\0missed a splice";
 
-/// How the records of a replica may differ from the state before an entry, because it fetches records beside the log.
+/// How the records of a replica may differ from the state before an entry, because it fetches records while it applies the log.
 #[derive(Clone, Debug, Default)]
 pub struct Fetching {
-    /// The records that it has yet to fetch, in a state that is not older than the entry.
+    /// The records that the replica has yet to fetch. They will arrive in a state that is not older than the entry.
     pub missing: Option<RangeInclusive<Position>>,
-    /// Whether it may have fetched records that already contain the entry.
+    /// Whether the replica may have fetched records that already contain the entry.
     pub is_ahead: bool,
 }
 
@@ -71,7 +71,7 @@ impl<'r> SpliceResolver<'r> {
         }
         let mut rebuilt = Err(Mismatch::Lost);
         let mut apply_to = |base: Option<&[u8]>| rebuilt = rebuild(base, change, &mut self.value);
-        // The splice of a page applies to its version before the entry. That of a header may follow a change that has set a TTL.
+        // The splice of a page applies to its version before the entry. A header's splice may follow a change that has set a TTL.
         let known = match is_cell {
             true => rows.applied(position, name),
             false => rows.newest(position, name).map(|(version, _)| Cow::Borrowed(version)),

@@ -1,6 +1,7 @@
 //! Finds the keys whose records an unfinished fetch has left in different versions, for an unsafe recovery.
 //!
-//! An edited string has a checksum, and the piece of any other string never changes. A collection has none, so the revisions of its records must prove that they belong together.
+//! An edited string has a checksum, and the piece of any other string never changes. A collection has no checksum, so the revisions of its
+//! records must prove that they belong together.
 //! The messages of a queue do not depend on each other, so they stay, and the header counts them again.
 //!
 //! Invariant: a string or a collection that stays has a value that it once had on a leader.
@@ -17,7 +18,7 @@ use crate::bucket::records::scan::PieceSize;
 use crate::bucket::{Refusal, ShardState};
 use crate::failure::is_damage;
 
-/// Takes the value of a collection's header, and a reader of its pages. Returns whether the reader has all of them.
+/// Takes the value of a collection's header, and a reader of its pages. Returns whether the reader finds every page.
 type PageWalk = fn(&[u8], &mut dyn FnMut(u64) -> Result<Option<Bytes>, Error>) -> Result<bool, Error>;
 
 /// Takes the value of a queue's header, and a scan of the values of its cells. Returns the header that fits them.
@@ -26,11 +27,11 @@ type Recount = fn(&[u8], &dyn Fn(&mut dyn FnMut(&[u8])) -> Result<(), Error>) ->
 /// What a replica knows about its records before the end of a fetch.
 #[derive(Clone, Debug)]
 pub struct UnfinishedFetch {
-    /// The records that it has not fetched.
+    /// The records that the replica has not fetched.
     pub missing: Option<RangeInclusive<Position>>,
-    /// The revision at which all its records were last whole.
+    /// The last revision at which all of the replica's records were consistent.
     pub whole_revision: u64,
-    /// The revisions that it has applied since its log began again.
+    /// The revisions that the replica has applied since its log began again.
     pub applied: RangeInclusive<u64>,
 }
 
@@ -110,7 +111,7 @@ impl ShardState {
         Ok(())
     }
 
-    /// A scan also finds the pages beyond the end of an old header.
+    /// Whether the pages of a string match its header. It scans them, so that it also finds pages beyond the length in an old header.
     fn is_whole_string(&self, name: &[u8], header: &ShardRecord<'_>) -> Result<bool, Error> {
         let Ok(string) = PagedString::decode(header.value) else { return Ok(true) };
         let owner = string.owner(name);
@@ -133,7 +134,7 @@ impl ShardState {
         Ok(if string.is_one_piece { has_piece } else { checksum == string.checksum })
     }
 
-    /// Whether an object belongs to the key with this header. That may be the old name of a renamed key.
+    /// Whether an object belongs to the key with this header. The header may be the old name of a renamed key.
     fn owns(&self, name: &[u8], object: &[u8]) -> Result<bool, Error> {
         let anchor = self.cell(Position::of(object), object)?;
         Ok(anchor.as_deref().and_then(ShardRecord::decode).is_some_and(|anchor| anchor.value == name))

@@ -1,7 +1,7 @@
 //! When and how often the keys of a strong bucket were used, as far as this node knows.
 //!
-//! A use changes no record, so the table is in memory, beside the log. Keys are known by their positions. It belongs to the bucket and
-//! not to a leader, so elections and splits leave it alone. Nodes exchange and save it as *lists*: for each key its position and its
+//! A use changes no record, so the table is in memory, outside the log. Keys are identified by position. The table belongs to the bucket
+//! and not to a leader, so elections and splits leave it alone. Nodes exchange and save it as *lists*: for each key its position and its
 //! [`Use`], both as 8 bytes in little-endian order.
 //!
 //! Invariant: the table only orders keys. A key without an entry counts as last used by its last write.
@@ -19,11 +19,11 @@ use slipring_service::keyspace::KeyUsage;
 
 /// The table has this many segments. Each has its own lock, and is pruned and saved as a whole.
 pub const USE_SEGMENTS: usize = 256;
-/// A segment may always have this many keys.
+/// The lower bound of a segment's limit on keys.
 const SEGMENT_KEYS_MIN: usize = 16;
 /// The counter of a new key. It is not 0, so that the key has time to gather uses.
 const INITIAL_COUNT: u8 = 5;
-/// Each step above that takes this many uses more than the step before.
+/// Each step of a counter above [`INITIAL_COUNT`] takes this many uses more than the step before.
 const LOG_FACTOR: u64 = 10;
 /// A counter loses one step in this time.
 const DECAY_MS: u64 = 60_000;
@@ -42,9 +42,9 @@ pub struct KeyUses {
 /// How a bucket tracks uses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UseTracking {
-    /// The most keys in the table. The coldest ones give way.
+    /// The most keys in the table. The coldest keys are dropped first.
     pub keys_max: usize,
-    /// Whether it has an LFU policy.
+    /// Whether the bucket has an LFU policy.
     pub counts_frequency: bool,
     /// Whether eviction depends on the uses, so that the other replicas and the next start need them all.
     pub is_replicated: bool,
@@ -56,7 +56,7 @@ struct Segment {
     /// The keys whose last use the other replicas have yet to get.
     unshared: Vec<Position>,
     is_unsaved: bool,
-    /// The state of its random numbers.
+    /// The state of the segment's random number generator.
     seed: u64,
 }
 
@@ -82,7 +82,7 @@ impl Use {
         (self.0 as u8).saturating_sub(u8::try_from(steps).unwrap_or(u8::MAX))
     }
 
-    /// The same key after a further use. `random` decides whether the counter rises.
+    /// This record after one more use of its key. `random` decides whether the counter rises.
     fn counted(self, now_ms: u64, random: u64) -> Self {
         let count = self.count_at(now_ms);
         let odds = u64::from(count.saturating_sub(INITIAL_COUNT)) * LOG_FACTOR + 1;
@@ -119,14 +119,14 @@ impl Tracked {
 }
 
 impl KeyUses {
-    /// Follows the settings of the bucket.
+    /// Applies the settings of the bucket.
     pub fn configure(&self, tracking: UseTracking) {
         self.segment_keys_max.store(tracking.keys_max / USE_SEGMENTS, Relaxed);
         self.counts_frequency.store(tracking.counts_frequency, Relaxed);
         self.is_replicated.store(tracking.is_replicated, Relaxed);
     }
 
-    /// Whether a write must be noted too. Otherwise its record tells all.
+    /// Whether uses are counted, so that a write must be noted too. Otherwise the timestamp in the written record suffices.
     #[inline]
     pub(crate) fn counts_frequency(&self) -> bool {
         self.counts_frequency.load(Relaxed)
@@ -161,7 +161,7 @@ impl KeyUses {
         }
     }
 
-    /// The last use of a key that was last written at this time.
+    /// The last use of a key that was last written at `written_ms`.
     #[must_use]
     pub fn last_use(&self, key: Position, written_ms: u64) -> Use {
         let known = self.segments.get().and_then(|_| self.segment(key).lock().uses.get(&key).copied());
@@ -171,7 +171,7 @@ impl KeyUses {
         }
     }
 
-    /// The same, as `OBJECT` shows it.
+    /// The use counter or the idle time of a key, as `OBJECT` shows it.
     pub(crate) fn usage(&self, key: Position, written_ms: u64, now_ms: u64) -> KeyUsage {
         let last = self.last_use(key, written_ms);
         if self.counts_frequency() {
@@ -258,7 +258,7 @@ impl KeyUses {
         }
     }
 
-    /// Keeps this many of the hottest keys. A new map has no traces of the others, which would make it grow.
+    /// Keeps the `kept` hottest keys. They go into a new map, because the slots of removed keys would make the old map grow.
     #[cold]
     fn prune(&self, segment: &mut Segment, kept: usize) {
         let mut all: Vec<_> = std::mem::take(&mut segment.uses).into_iter().collect();

@@ -14,7 +14,7 @@ use slipring_service::keyspace::{Home, ShardRecord};
 
 /// The first run with guesses. Most scripts have found all their keys before, and for their new keys "absent" is the better guess.
 const FIRST_RUN: usize = 4;
-/// Guesses have helped if the next run gets at least this many reads further, and further by half of their number.
+/// Guesses have helped if the next run gets at least this many reads further, and at least half as many as were guessed.
 const GAIN_MIN: usize = 16;
 /// The most records that serve as guesses, and their greatest size. Each read of a guess copies it.
 const EXAMPLES_MAX: usize = 256;
@@ -23,13 +23,13 @@ const EXAMPLE_BYTES_MAX: usize = 32 * 1024;
 pub(super) struct Guesses {
     /// Records of keys that earlier runs have missed, by their names.
     examples: BTreeMap<Bytes, Bytes>,
-    /// The number of the current run, from 1, and of the next one that guesses.
+    /// The number of the current run, from 1, and the number of the next run that guesses.
     run: usize,
     guessing_run: usize,
     /// The reads of the current run before its first miss, and those that have got a guess.
     reads: Cell<usize>,
     guessed: Cell<usize>,
-    /// After a run with guesses: the reads with which the current run proves them right.
+    /// After a run with guesses: the number of reads that the current run must reach to prove the guesses right.
     reads_expected: Option<usize>,
 }
 
@@ -63,7 +63,7 @@ impl Guesses {
         self.reads.update(|reads| reads + 1);
     }
 
-    /// A record for a missing key: the example whose name shares the longest beginning with it.
+    /// A record for a missing key: the example whose name shares the longest prefix with `name`.
     pub(super) fn guess(&self, name: &[u8]) -> Option<&Bytes> {
         if self.run != self.guessing_run {
             return None;

@@ -21,7 +21,7 @@ pub struct Divided {
     pub writes: BTreeMap<u8, ShardWrites>,
     /// The clients that wait for a change.
     pub waits: Vec<Wait>,
-    /// The shards in which it has set a deadline.
+    /// The shards in which the request has set a deadline.
     pub with_deadlines: Vec<u8>,
     /// The objects that follow their keys into other shards. The writes assume that their stored pages were copied.
     pub moves: Vec<ObjectMove>,
@@ -36,7 +36,7 @@ impl<'b> Proposal<'b> {
         context: Context,
         workspace: &'b mut Workspace,
     ) -> Self {
-        // New objects are named after the revision, so a random one keeps them apart from those of every shard and transaction.
+        // New objects are named after the revision, so a random revision keeps their names distinct across shards and transactions.
         let revision = PROVISIONAL_REVISION_MIN + COPY_REVISIONS + context.random % PROVISIONAL_REVISION_MIN;
         let mut proposal = Self::new(bucket, revision, context, workspace);
         proposal.base = Base::across_shards(bucket, fetched);
@@ -44,20 +44,20 @@ impl<'b> Proposal<'b> {
         proposal
     }
 
-    /// Whether it runs on fetched records.
+    /// Whether the proposal runs on fetched records.
     #[must_use]
     #[inline]
     pub fn is_across_shards(&self) -> bool {
         self.base.fetched().is_some()
     }
 
-    /// Whether it has missed a fetched record, so that its results mean nothing.
+    /// Whether the proposal has needed a record that is not fetched yet, so that its results are invalid.
     #[must_use]
     pub fn has_missed(&self) -> bool {
         self.base.fetched().is_some_and(Fetched::has_missed)
     }
 
-    /// Ends a proposal on fetched records. This may miss further ones.
+    /// Ends a proposal on fetched records, and divides its changes among the shards. This step may miss further records.
     ///
     /// # Errors
     /// A record is damaged.

@@ -16,12 +16,12 @@ pub trait AwaitedKeys {
     /// Whether the next change of the key with this name would wake a client.
     fn has_sleeper(&self, name: &Bytes) -> bool;
 
-    /// Whether its value has woken a client that has not asked again yet.
+    /// Whether the value of the key with this name has woken a client that has not asked again yet.
     fn has_woken(&self, name: &Bytes) -> bool;
 }
 
 impl<'b> Proposal<'b> {
-    /// Says whether the next request must leave these keys to their waiters.
+    /// Sets the keys that the next request must leave to their blocked clients, if any.
     #[inline]
     pub fn yield_to(&mut self, awaited: Option<&'b dyn AwaitedKeys>) {
         self.awaited = awaited;
@@ -45,7 +45,7 @@ impl<'b> Proposal<'b> {
             if has_woken {
                 return Err(self.meet(Obstacle::Awaited));
             }
-            // The sleepers are woken when this proposal ends.
+            // The blocked clients are woken when this proposal ends.
             if self.has_changed(name) {
                 return Err(self.meet(Obstacle::Unapplied));
             }

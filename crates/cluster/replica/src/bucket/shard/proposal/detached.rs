@@ -14,9 +14,9 @@ use super::Proposal;
 use crate::bucket::changes::is_detached;
 use crate::bucket::decode;
 
-/// A page counts as one more record for each so many bytes.
+/// A freed page costs one unit of the budget, and one more for each multiple of this size.
 const UNIT_BYTES: usize = 1024;
-/// No tree is as high. A longer path is a cycle.
+/// No valid tree is this deep, so a longer path is a cycle.
 const DEPTH_MAX: usize = 64;
 
 /// Returns the numbers of the pages to which a node refers.
@@ -35,7 +35,7 @@ impl Proposal<'_> {
         self.may_detach = true;
     }
 
-    /// The names of the detached nodes that it has written, or that its sweeps have met, since the last call.
+    /// The names of the detached nodes that the proposal has written, or that its sweeps have found, since the last call.
     pub fn take_detached(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.made.detached)
     }
@@ -65,7 +65,7 @@ impl Proposal<'_> {
         budget: &mut u64,
     ) -> Result<bool, Error> {
         assert!(!self.is_detached_locked(name), "no upkeep changes a locked object");
-        // These reads must not leave the requests of the proposal without room for theirs.
+        // These reads must not use up the read budget of the proposal's requests.
         let bytes_read = self.bytes_read;
         let header = Bytes::copy_from_slice(record_name::split(name).0);
         let result = match self.may_detach && self.is_alive(&header, name)? {

@@ -3,7 +3,7 @@
 //! Many commands on one collection change the same few records. The entry contains only the last version of each, as a splice if that is
 //! shorter.
 //!
-//! Invariant: each change keeps its place, and so its revision. A change of the counts never becomes a blank.
+//! Invariant: each change keeps its place, and so its revision. A change that affects the counts of keys never becomes a blank.
 
 use slipring_model::record_name;
 use slipring_service::keyspace::table::{Name, Page};
@@ -15,7 +15,7 @@ use crate::bucket::records::live::Counts;
 
 /// A shorter value is logged whole, which spares the followers a read.
 pub(super) const SPLICED_BYTES_MIN: usize = 96;
-/// The bytes of a usual splice in an entry, generously.
+/// A generous estimate of the bytes that a splice takes in an entry.
 const USUAL_SPLICE_BYTES: usize = 128;
 
 struct Encoder {
@@ -30,12 +30,12 @@ struct Encoder {
 /// What a follower knows about a header at some place in the entry.
 #[derive(Clone, Copy, Default)]
 struct HeaderHistory<'w> {
-    /// The offset of its last rewritten change.
+    /// The offset of the header's last rewritten change.
     offset: Option<usize>,
     base: Option<&'w [u8]>,
 }
 
-/// Returns `None` if the entry is just what was `written`.
+/// Encodes the changes of an entry. Returns `None` if they are the same bytes as `written`.
 pub(super) fn encode(
     written: &[u8],
     open: &mut OpenKeys,
@@ -90,7 +90,7 @@ impl<'w> HeaderHistory<'w> {
     /// Moves to the change at `offset`, which follows the one at `earlier`.
     fn advance(&mut self, stored: Option<&'w [u8]>, earlier: Option<usize>, offset: usize) {
         if earlier != self.offset.replace(offset) {
-            // A deletion or another kind of change lies between.
+            // A deletion or another kind of change lies between the two.
             self.base = None;
         } else if earlier.is_none() {
             self.base = stored;

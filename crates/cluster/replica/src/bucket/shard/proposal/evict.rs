@@ -1,6 +1,6 @@
 //! What a proposal does for the size limit of its bucket: it samples and evicts keys, notes their uses, and rejects growth.
 //!
-//! Invariant: stored records only suggest keys. A key is judged and removed in the state that the proposal sees.
+//! Invariant: stored records only suggest keys. A key is checked and removed in the state that the proposal sees.
 
 use std::ops::RangeInclusive;
 
@@ -15,7 +15,7 @@ use crate::bucket::KeyTotals;
 use crate::bucket::records::room::{Demand, Purpose};
 use crate::bucket::records::scan::PieceSize;
 
-/// The records of one sample.
+/// The most records and bytes that one sample reads.
 const SAMPLE: PieceSize = PieceSize { records: 128, bytes: 1024 * 1024 };
 
 /// The growth that a size limit allows the requests of a proposal.
@@ -30,28 +30,28 @@ pub struct Allowance {
 /// A key that does not belong to a service, so that a policy may evict it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvictableKey {
-    /// The name of its header.
+    /// The name of the key's header.
     pub name: Bytes,
-    /// The Unix millisecond of its last write.
+    /// The Unix millisecond of the key's last write.
     pub written_ms: u64,
     /// The deadline of the whole key.
     pub expires_at: Option<u64>,
-    /// The bytes of the name and the record of its header, and those of a string in one piece.
+    /// The bytes of the header's name and record, plus the length of the value if that is a string in one piece.
     pub known_bytes: u64,
-    /// Whether it may have further pages, which its header does not measure.
+    /// Whether the key may have further pages, whose size the header does not tell.
     pub has_pages: bool,
 }
 
 /// The keys among the first records of a range.
 #[derive(Debug, Default)]
 pub struct KeySample {
-    /// Those that a policy may evict.
+    /// The keys that a policy may evict.
     pub keys: Vec<EvictableKey>,
-    /// The headers of further keys, which only [`Proposal::evictable`] can judge.
+    /// The headers of further keys, for which only [`Proposal::evictable`] can tell whether they may be evicted.
     pub doubtful: Vec<Bytes>,
     /// The number of records that were read.
     pub records: usize,
-    /// Their bytes.
+    /// The bytes of the records that were read.
     pub bytes: usize,
     /// The first position of a large key that is deleted, and whose pages are still stored.
     pub garbage: Option<Position>,
@@ -70,7 +70,7 @@ impl Allowance {
         self.check(growth + demand.net_bytes().cast_signed(), demand, purpose)
     }
 
-    /// Checks the changes of one request, which follow a growth of the proposal. As in Redis, a request may cross the limit.
+    /// Checks the changes of one request, after the proposal has grown by `growth`. As in Redis, a request may cross the limit.
     pub(super) fn check(&self, growth: i64, demand: &Demand, purpose: Purpose) -> Result<(), Error> {
         if demand.net_bytes() > self.request_bytes_max {
             Err(Error::over_limit("the request alone is larger; nothing was done: raise max_bytes"))
@@ -111,7 +111,7 @@ impl Proposal<'_> {
         self.allowance = Some(allowance);
     }
 
-    /// Keeps so many bytes of its growth from counting against the limit of the later requests.
+    /// Exempts `bytes` of the proposal's growth from the limit of the later requests.
     pub fn exempt(&mut self, bytes: u64) {
         if let Some(allowance) = &mut self.allowance {
             allowance.growth_max = allowance.growth_max.saturating_add_unsigned(bytes);
@@ -127,7 +127,7 @@ impl Proposal<'_> {
         }
     }
 
-    /// The numbers of the shard's stored keys, if they are known.
+    /// The counts of the shard's stored keys, if they are known.
     #[must_use]
     pub fn stored_totals(&self) -> Option<KeyTotals> {
         self.bucket.shard_totals(*self.shard.start(), 0)
@@ -182,7 +182,7 @@ impl Proposal<'_> {
     /// # Errors
     /// The record is damaged.
     pub fn evictable(&mut self, name: &Bytes) -> Result<Option<EvictableKey>, Error> {
-        // These reads must not leave the requests of the proposal without room for theirs.
+        // These reads must not use up the read budget of the proposal's requests.
         let bytes_read = self.bytes_read;
         let mut key = None;
         let mut may_have_cells = false;
@@ -205,7 +205,7 @@ impl Proposal<'_> {
         Ok(())
     }
 
-    /// The bytes in the pages of the keys that the proposal has deleted, without the first `counted` keys. Updates that number.
+    /// The bytes in the pages of the keys that the proposal has deleted, without the first `counted` keys. Advances `counted`.
     ///
     /// Returns `None` if a key is too large to measure.
     ///

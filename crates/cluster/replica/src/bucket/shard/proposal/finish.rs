@@ -1,6 +1,6 @@
 //! Ends a proposal: its changes become an entry in flight, and its workspace is ready for the next one.
 //!
-//! Invariant: afterwards its table has no open entry.
+//! Invariant: afterwards the proposal's table has no open entry.
 
 use bytes::Bytes;
 use slipring_tasks::lock;
@@ -11,10 +11,10 @@ use crate::bucket::records::table::{ShardTable, StagedEntry};
 use crate::bucket::write_set::Mark;
 
 impl Proposal<'_> {
-    /// Ends a proposal for reads.
+    /// Ends a read-only proposal.
     ///
     /// # Panics
-    /// It takes changes.
+    /// The proposal may write.
     #[inline]
     pub fn finish_reads(&mut self) {
         assert!(
@@ -92,7 +92,8 @@ impl Proposal<'_> {
         }
     }
 
-    /// Puts its entry in flight. The rows share the bytes of the write set, which are those of the entry unless that was rewritten.
+    /// Stages the proposal's entry. The rows share the write set's buffer, which is also the entry's buffer unless the entry was
+    /// rewritten.
     fn stage(&self, table: &ShardTable, changes: &Bytes, written: &Bytes) {
         let is_rewritten = !std::ptr::eq(&changes[..], &written[..]);
         let entry = StagedEntry::of_leader(changes, self.writes.positions().filter(|_| !is_rewritten));
@@ -105,7 +106,7 @@ impl Proposal<'_> {
     /// Ends a proposal that becomes no entry.
     ///
     /// # Panics
-    /// A command has run on it, whose pages would count as logged.
+    /// A command has run on the proposal. Its pages would count as logged.
     pub fn abandon(mut self) {
         assert!(self.open.is_none(), "only the leader's own changes can be abandoned");
         self.table = None;

@@ -1,9 +1,9 @@
 //! Deletes all keys of a shard with one entry.
 //!
-//! If they are too many for that entry, it writes a [`flush_mark`]. The remaining keys are then like expired ones: a request that meets
+//! If the keys are too many for one entry, it writes a [`flush_mark`]. The remaining keys are then like expired ones: a request that meets
 //! one removes it first, and the leader removes the others in the background. So watches and backups still get each deletion.
 //!
-//! Invariant: the mark goes only after all keys with a lower revision.
+//! Invariant: the mark is removed only after all keys with a lower revision.
 
 use std::ops::RangeInclusive;
 
@@ -18,16 +18,16 @@ use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::records::shards::is_flushed;
 
-/// The stored keys that one entry deletes.
+/// The most stored keys that one entry deletes.
 const PIECE: PieceSize = PieceSize { records: limits::PAGE_RECORDS_MAX, ..PieceSize::USUAL };
 
 impl Proposal<'_> {
-    /// Tells it the [`Proposed::flushed_until`](super::Proposed::flushed_until) of the previous proposal.
+    /// Passes on the [`Proposed::flushed_until`](super::Proposed::flushed_until) of the previous proposal.
     pub fn follow_flush(&mut self, flushed_until: u64) {
         self.made.flushed_until = flushed_until;
     }
 
-    /// The keys up to this revision are deleted in the shard with a position.
+    /// The revision up to which a flush has deleted all keys in the shard that contains `position`.
     #[inline]
     #[must_use]
     pub fn flushed_until(&self, position: Position) -> u64 {
@@ -42,12 +42,12 @@ impl Proposal<'_> {
     /// Whether a shard still has the records of flushed keys.
     ///
     /// # Errors
-    /// Its mark is damaged.
+    /// The shard's flush mark is damaged.
     pub fn is_flushing(&self, shard: &RangeInclusive<Position>) -> Result<bool, Error> {
         Ok(self.peek(&flush_mark(*shard.start()), |_| Some(()))?.is_some())
     }
 
-    /// Deletes all keys of a shard. Returns their number, unless it has needed a mark.
+    /// Deletes all keys of a shard. Returns their number, or `None` if they were too many and a flush mark was written.
     ///
     /// # Errors
     /// A record is damaged, or the disk is full.
@@ -71,7 +71,7 @@ impl Proposal<'_> {
 
     /// Removes the next flushed keys of a shard, and its mark after the last one. Returns the position of the rest.
     ///
-    /// The latest mark must be stored, and so all keys before it.
+    /// The latest mark must be applied already, and with it all keys that were written before it.
     ///
     /// # Errors
     /// A record is damaged, or the disk is full.
@@ -85,11 +85,11 @@ impl Proposal<'_> {
             self.bucket.flushed_until(from),
             "a scan finds only stored keys"
         );
-        // These reads must not leave the requests of the proposal without room for theirs.
+        // These reads must not use up the read budget of the proposal's requests.
         let bytes_read = self.bytes_read;
         let (names, rest) = self.stored_keys(from..=*shard.end())?;
         for name in names {
-            // Whether the clock may end a later key is for the expiry to decide.
+            // A key that was written after the flush is left to the regular expiry, even if its TTL has passed.
             if self.is_flushed(&name)? {
                 self.expire(&name)?;
             }
@@ -114,7 +114,7 @@ impl Proposal<'_> {
         Ok((self.delete_all(names)?, rest))
     }
 
-    /// Whether a flush has ended the value that a header still has.
+    /// Whether a flush has deleted the value that a header still contains.
     pub(super) fn is_flushed(&self, name: &[u8]) -> Result<bool, Error> {
         let until = self.flushed_until(Position::of(name));
         let judge = |record: &[u8]| Some(is_flushed(until, name, &Cell::decode(record).ok()?));
@@ -141,9 +141,9 @@ impl Proposal<'_> {
         Ok((names, rest))
     }
 
-    /// Returns the number of keys that had a value.
+    /// Deletes the named keys. Returns the number of keys that had a value.
     fn delete_all(&mut self, names: Vec<Bytes>) -> Result<u64, Error> {
-        // Damage must show before the first deletion.
+        // Damage must be detected before the first deletion.
         for name in &names {
             self.peek(name, |_| Some(()))?;
         }

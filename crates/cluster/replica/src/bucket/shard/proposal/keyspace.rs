@@ -1,4 +1,4 @@
-//! Requests that find their keys while they run. They read from the proposal, and [their changes](super::outcome) join it at their end.
+//! Requests that find their keys while they run. They read from the proposal, and [their changes](super::outcome) are added when they end.
 
 use std::cell::{OnceCell, RefCell};
 use std::ops::RangeInclusive;
@@ -33,7 +33,7 @@ struct Reader<'r, 'b> {
     together: &'b Together,
     shard: RangeInclusive<Position>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
-    /// The first failure of that check, or the first key that the request could not use.
+    /// The first failure of `check_time`, or the first key that the request could not use.
     failure: OnceCell<Error>,
 }
 
@@ -41,7 +41,7 @@ impl Proposal<'_> {
     /// Runs requests on any keys of a shard. Only [`Proposal::take`] adds their changes.
     ///
     /// # Errors
-    /// That of `run`, or of `check_time` even if `run` has ignored it. So the caller can always run late requests again.
+    /// The error of `run`, or of `check_time` even if `run` has ignored it. So the caller can always run late requests again.
     pub fn run_on_demand(
         &mut self,
         shard: RangeInclusive<Position>,
@@ -80,7 +80,7 @@ impl Proposal<'_> {
         self.key_sample = Some(Vec::new());
     }
 
-    /// Ends that, and returns the names of the first keys.
+    /// Ends the sampling of keys, and returns the names of the first keys that were used.
     pub fn take_key_sample(&mut self) -> Vec<Bytes> {
         self.key_sample.take().unwrap_or_default()
     }
@@ -112,7 +112,7 @@ impl Proposal<'_> {
                 (names.to_vec(), end.0.checked_add(1).map(Position))
             }
             None => {
-                // No value has expired at time 0. A request must miss one only after a change has removed it.
+                // No value has expired at time 0. A request may miss a value only after a change has removed it.
                 let (keys, next) = self.bucket.keys(range, limits::PAGE_RECORDS_MAX, 0)?;
                 (
                     keys.iter()
@@ -130,7 +130,7 @@ impl Proposal<'_> {
         for name in names {
             let position = Position::of(&name);
             let has_value = if self.base.fetched().is_some() && !self.has_changed(&name) {
-                // The leader has judged it, and its value may be large.
+                // The shard's leader has checked that the key is live, and its value may be large.
                 true
             } else if self.has_locked(position) {
                 self.peek(&name, |record| Some(Cell::decode(record).ok()?.has_value()))? == Some(true)
@@ -246,7 +246,7 @@ impl Reader<'_, '_> {
 }
 
 impl Source for Reader<'_, '_> {
-    /// The record may have expired.
+    /// Reads the newest version of a record, even if it has expired.
     fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
         let position = self.enter(Position::of(name))?;
         let proposal = self.proposal.borrow();

@@ -9,9 +9,9 @@ use crate::bucket::records::load::{Author, Loaded, keys_of};
 use crate::bucket::records::partition::{Partition, decode};
 
 impl Proposal<'_> {
-    /// Raises the revision above another one. Returns `false` if that needs a proposal without changes.
+    /// Raises the shard's revision to at least `revision`. Returns `false` if that must wait for a proposal that has no changes yet.
     ///
-    /// Values may contain revisions of the saved shard, such as fencing tokens. Later ones must be higher.
+    /// Values may contain revisions of the saved shard, such as fencing tokens. Later revisions must be higher.
     pub fn pass_revision(&mut self, revision: u64) -> bool {
         // The changes of an entry have consecutive revisions.
         if self.revision() < revision && self.writes.bytes() == 0 {
@@ -21,7 +21,7 @@ impl Proposal<'_> {
         self.revision() >= revision
     }
 
-    /// Writes all of some records, or none. Each cell follows its header. The bucket's own record has none, and comes alone.
+    /// Writes all of `records`, or none. Each cell follows its header. The bucket's own record has no header, and comes alone.
     ///
     /// # Errors
     /// A record is invalid or damaged, or there is no room.
@@ -38,7 +38,7 @@ impl Proposal<'_> {
             let owner = if record_name::is_of_object(name) { self.owner_of(name)? } else { None };
             self.expire(owner.as_ref().unwrap_or(name))?;
         }
-        // An object may precede its key, so no doubt may outlast this point.
+        // An object may precede its key, so the check for orphans must run before the records are written.
         self.release_orphans();
         self.purpose = Purpose::Write;
         self.transact(|transaction| {
@@ -46,7 +46,7 @@ impl Proposal<'_> {
         })
     }
 
-    /// Replaces a key, or some of its cells, in the target of a conversion. Returns `false` if that continues a key that is gone.
+    /// Replaces a key, or some of its cells, in the target of a conversion. Returns `false` if `key` continues a key that is gone.
     ///
     /// # Errors
     /// A record is damaged, or there is no room. Some cells may be removed.

@@ -6,25 +6,25 @@ use super::Proposal;
 use crate::bucket::locks::{Contender, Locks, Mode, Obstacle, Target};
 
 impl<'b> Proposal<'b> {
-    /// Makes it respect the locks of a bucket with several shards.
+    /// Makes the proposal respect the locks of a bucket with several shards.
     pub fn use_locks(&mut self, locks: &'b mut Locks) {
         self.locks = Some(locks);
     }
 
-    /// The locks of its shard, if the bucket has several.
+    /// The locks of the proposal's shard, if the bucket has several.
     #[inline]
     pub fn locks(&mut self) -> Option<&mut Locks> {
         self.locks.as_deref_mut()
     }
 
-    /// Says who makes the next request.
+    /// Sets the identity, age and lock mode of the next request.
     #[inline]
     pub fn set_contender(&mut self, contender: Contender) {
         self.contender = contender;
         self.obstacle = None;
     }
 
-    /// Says whether the next request means the keys of all shards if it lists or counts keys.
+    /// Sets whether a listing or a count of keys in the next request must cover all shards.
     #[inline]
     pub fn set_reaches_all_shards(&mut self, reaches_all_shards: bool) {
         self.reaches_all_shards = reaches_all_shards;
@@ -68,7 +68,8 @@ impl<'b> Proposal<'b> {
         self.locks.as_ref().is_some_and(|locks| locks.is_held(Target::of(Position::of(object))))
     }
 
-    /// Whether the current transaction may have read the key at a position. Its value then lasts until that transaction ends.
+    /// Whether the current transaction may have read the key at a position. The key's value then does not expire until that transaction
+    /// ends.
     pub(super) fn has_locked(&self, position: Position) -> bool {
         let both = self.locks.as_ref().zip(self.contender.id);
         both.is_some_and(|(locks, id)| locks.is_held_by(Target::of(position), id))

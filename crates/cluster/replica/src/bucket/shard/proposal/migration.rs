@@ -3,7 +3,7 @@
 //! A step is a part of an entry: it writes some pages under their new names, removes the old ones, and notes in the header how far it has
 //! come. So the records alone tell a new leader, a backup or a conversion where each page is.
 //!
-//! Invariant: no watch and no transaction takes a step for a change of its key.
+//! Invariant: no watch and no transaction mistakes a step for a change of its key.
 
 use std::ops::RangeInclusive;
 
@@ -18,7 +18,7 @@ use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::scan::{PieceSize, WITHOUT_PAGES};
 use crate::failure::stored;
 
-/// A step leaves most of its entry to the requests.
+/// The size of one step, which leaves most of its entry to the requests.
 const STEP: PieceSize = PieceSize { records: 512, bytes: 256 * 1024 };
 /// A removed page keeps its space until a compaction. A migration pauses before that could take the last room from clients.
 const HEADROOM_BYTES: u64 = 4 * 1024 * 1024;
@@ -26,11 +26,11 @@ const HEADROOM_BYTES: u64 = 4 * 1024 * 1024;
 /// The result of [`Proposal::migrate`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MigrationStep {
-    /// The start of the next step. It lies before all changes of this one, which may yet be lost.
+    /// The start of the next step. It lies before all changes of this step, which may yet be lost.
     pub next: Option<Position>,
-    /// The bytes that it has moved.
+    /// The bytes that the step has moved.
     pub moved_bytes: usize,
-    /// Whether it has stopped because a disk is nearly full.
+    /// Whether the step has stopped because a disk is nearly full.
     pub lacks_room: bool,
 }
 

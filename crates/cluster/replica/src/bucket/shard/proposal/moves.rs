@@ -19,21 +19,21 @@ use crate::bucket::changes;
 /// The copies take the first provisional revisions, so that they precede all changes of the request.
 pub(super) const COPY_REVISIONS: u64 = 1 << 32;
 
-/// An object that gets a new name in another shard.
+/// An object that moves to another shard, under a new name.
 #[derive(Debug)]
 pub struct ObjectMove {
-    /// Its old name.
+    /// The object's old name.
     pub from: Bytes,
-    /// Its new name.
+    /// The object's new name.
     pub to: Bytes,
-    /// The name of its key's header.
+    /// The name of the header of the object's key.
     owner: Bytes,
-    /// Its pages up to this revision are dead.
+    /// The object's pages up to this revision are dead.
     cleared: u64,
 }
 
 impl Proposal<'_> {
-    /// Ends the objects whose keys are now in other shards, and names their successors.
+    /// Deletes the objects whose keys are now in other shards, and names the objects that replace them there.
     pub(super) fn move_objects(&mut self, shards: u8) -> Result<Vec<ObjectMove>, Error> {
         self.release_orphans();
         let names = changes::each(self.writes.as_bytes()).map(|change| change.name);
@@ -74,7 +74,7 @@ impl ObjectMove {
         Some(copy(self.page_name(name)?, page, number))
     }
 
-    /// A change of the request, as if the object had had its new name. `None` if that is no longer needed.
+    /// Rewrites a change of the request for the object's new name. `None` if the change is no longer needed.
     pub(super) fn follow(&self, mut change: RecordChange) -> Option<RecordChange> {
         let record = change.record.as_deref().and_then(ShardRecord::decode);
         if change.name == self.from {

@@ -1,4 +1,4 @@
-//! Ends the [objects](Home) of deleted keys.
+//! Deletes the [objects](Home) of deleted keys.
 //!
 //! Many paths replace a header, and services know nothing of objects. So each path only reports the objects that it has seen, and one
 //! rule decides: an object lives while the key in its anchor refers to it.
@@ -14,7 +14,7 @@ use crate::bucket::records::live::Difference;
 use crate::bucket::transaction::visit_cell;
 
 impl Proposal<'_> {
-    /// Ends the doubted objects that have lost their keys. Their pages stay until a sweep.
+    /// Deletes those of the possibly orphaned objects that have lost their keys. Their pages stay until a sweep.
     #[inline]
     pub(super) fn release_orphans(&mut self) {
         while let Some(object) = self.doubted_objects.pop_first() {
@@ -22,20 +22,20 @@ impl Proposal<'_> {
         }
     }
 
-    /// Ends an object at the end of this proposal, if it has no key then.
+    /// Deletes an object at the end of this proposal, if no key refers to it then.
     pub fn doubt_object(&mut self, object: &[u8]) {
         if self.may_detach {
             self.doubted_objects.insert(Bytes::copy_from_slice(object));
         }
     }
 
-    /// Ends an object that a transaction has filled, unless that has given it a key. Returns `false` while the transaction runs.
+    /// Deletes an object that a transaction has filled, unless the transaction gave it a key. Returns `false` while the transaction runs.
     pub fn settle_object(&mut self, object: &Bytes) -> bool {
         self.release_orphan(object);
         !self.is_object_locked(object)
     }
 
-    /// Ends an object if it has lost its key.
+    /// Deletes an object if it has lost its key.
     pub(super) fn release_orphan(&mut self, object: &Bytes) {
         // Planted bug: the object of a deleted collection stays.
         if self.others.is_some() && !planted("LeakObject") {
@@ -85,7 +85,7 @@ impl Proposal<'_> {
     }
 }
 
-/// The anchor of an object that belongs to the key with this header. It lacks its revision.
+/// The anchor of an object that belongs to the key with this header. The caller sets its revision.
 pub(super) fn anchor(header: &[u8]) -> ShardRecord<'_> {
     ShardRecord { cleared: Some(0), value: header, ..ShardRecord::default() }
 }

@@ -1,6 +1,6 @@
 //! The changes of a proposal that get another form in its entry: pages, and long headers that may become splices.
 //!
-//! Invariant: the write set has a newer header than the one that is kept here, if it has one at all.
+//! Invariant: if the write set contains a header, that version is newer than the version kept here.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use foldhash::fast::RandomState;
 use slipring_service::keyspace::splice;
 use slipring_service::keyspace::table::RowId;
 
-/// Headers stay open up to so many bytes.
+/// The bytes of kept headers from which no further header is kept.
 const KEPT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The memory of an open header besides its name and value.
 const OPEN_BYTES: usize = 256;
@@ -19,7 +19,7 @@ pub(super) struct OpenKeys {
     numbers: HashMap<Bytes, KeyNumber, RandomState>,
     /// The record of each header before the proposal, if a splice may refer to it.
     headers: Vec<Option<Bytes>>,
-    /// The bytes of the stored headers that it keeps.
+    /// The memory of the stored headers in `headers`.
     kept_bytes: usize,
     /// The bytes that the changed pages would take in the entry as whole records.
     pub(super) page_bytes: usize,
@@ -47,7 +47,7 @@ pub(super) enum Subject {
 }
 
 impl OpenKeys {
-    /// Opens the key with this header, without a read.
+    /// Returns the number of the key with this header, and assigns one if the key is new. Reads no record.
     pub(super) fn open(&mut self, name: &Bytes) -> KeyNumber {
         self.numbers.get(name).copied().unwrap_or_else(|| {
             let number = KeyNumber(self.headers.len());

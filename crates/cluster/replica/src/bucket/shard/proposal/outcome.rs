@@ -25,7 +25,7 @@ struct OutcomeWriter<'w> {
     open: &'w mut OpenKeys,
     rows: &'w Mutex<Table>,
     stamp: Timestamp,
-    /// The edits, if the proposal records them. They join it only after the commit, so a rollback need not remove them.
+    /// The edits, if the proposal records them. They are added to the proposal only after the commit, so a rollback need not remove them.
     edits: Option<Vec<u8>>,
 }
 
@@ -147,7 +147,8 @@ impl Proposal<'_> {
         Ok(())
     }
 
-    /// Gives an edited page the revision that a blank has kept for it. Returns the bytes that whole pages would add to the entry.
+    /// Gives an edited page the revision that a blank change has reserved for it. Returns the bytes that whole pages would add to the
+    /// entry.
     fn keep_page(&mut self, rows: &mut Table, row: RowId, revision: u64) -> isize {
         let EditedPage { position, name, number, page } = rows.edited_page(row);
         let record_bytes = page.value().map_or(0, |value| ShardRecord::page_bytes(revision, value.len()));
@@ -188,7 +189,7 @@ impl OutcomeWriter<'_> {
                 || change.header.as_ref().is_some_and(|header| !header.kind.is_string()))
         {
             if transaction.partition.counter == after_pages {
-                // The collection has come and gone, but its edits need a revision.
+                // The collection was created and deleted again, but its edits need a revision.
                 transaction.partition.counter += 1;
                 transaction.writes.add_blank();
             }
@@ -208,7 +209,7 @@ impl OutcomeWriter<'_> {
         let EditedPage { name, page, .. } = rows.edited_page(row);
         let before = page.record.map_or(0, |record| record.bytes);
         let length = page.value().map(<[u8]>::len);
-        // A page that has come and gone within the transaction needs no change.
+        // A page that was created and deleted within the transaction needs no change.
         if length.is_none() && before == 0 {
             return Ok(());
         }
@@ -283,7 +284,8 @@ impl OutcomeWriter<'_> {
             partition.change(record, &cell, &ADDRESS.edit(&deletion, self.stamp))
         };
         transaction.put_scratch(position, &change.name, &difference)?;
-        // A watch reports each value of a string, so the entry must contain its headers as they are. Edits need theirs too.
+        // A watch reports each value of a string, so the entry must contain its headers as they are. Recorded edits need their headers
+        // too.
         if let Some(offset) = earlier.filter(|_| !old.kind.is_string() && self.edits.is_none()) {
             self.open.rewrites.push(Rewrite { offset, subject: Subject::Replaced });
         }

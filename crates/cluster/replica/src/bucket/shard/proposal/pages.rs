@@ -43,7 +43,7 @@ fn page_in(record: &[u8]) -> Result<Page, Error> {
     Ok(Page::unlogged(cell.value(0).map(|value| Bytes::copy_from_slice(&value.bytes))))
 }
 
-/// Describes the record that a page has replaced without a read. No splice of it was recorded.
+/// Looks up the size and the liveness of the record that a page has overwritten unread. No splice was recorded for such a page.
 pub(super) fn describe_replaced(
     transaction: &Transaction<'_>,
     rows: &Mutex<Table>,

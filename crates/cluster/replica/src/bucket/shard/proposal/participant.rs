@@ -19,11 +19,13 @@ use crate::bucket::records::scan::PieceSize;
 use crate::bucket::{ShardState, decode};
 use crate::failure::stored;
 
-/// An answer takes no further record after so many bytes. The coordinator asks for the others again.
+/// The size after which an answer takes no further record. The coordinator asks for the remaining records again.
 const ANSWER_BYTES: usize = 8 * 1024 * 1024;
-/// Nor does it after it has read so many, even if it has left the values out. A key is read once to judge it, and once to copy it.
+/// The bytes read after which an answer takes no further record, even if it has left the values out. A key is read once to check its
+/// expiry, and once to copy it.
 const READ_BYTES: usize = 2 * ANSWER_BYTES;
-/// A shorter string is always sent. That includes the header of a queue, whose value tells its type.
+/// The length from which an answer may omit a string's value. A shorter string is always sent. That includes the header of a queue, whose
+/// value tells its type.
 const LONG_STRING_BYTES: usize = 256;
 
 impl ShardState {
@@ -48,7 +50,8 @@ impl ShardState {
 }
 
 impl Proposal<'_> {
-    /// The questions for keys that the current transaction has locked already. They were judged then, and must not expire now.
+    /// For each question, whether the current transaction has locked its key already. The expiry of such a key was checked when it was
+    /// locked, and the key must not expire now.
     #[must_use]
     pub fn judged(&self, wanted: &[Wanted]) -> Vec<bool> {
         let holds = |target| {
@@ -60,18 +63,18 @@ impl Proposal<'_> {
     /// Gives the current transaction the locks for some questions and some further keys.
     ///
     /// # Errors
-    /// It must wait, as [`Proposal::take_obstacle`] tells.
+    /// The transaction must wait. [`Proposal::take_obstacle`] returns the reason.
     pub fn lock<'n>(
         &mut self,
         wanted: &[Wanted],
         names: impl Iterator<Item = &'n Bytes>,
     ) -> Result<(), Error> {
-        // Only its header leads to an object.
+        // An object needs no lock, because it is reached only through its key's header.
         let of_name =
             |name: &Bytes| (!record_name::is_of_object(name)).then(|| Target::of(Position::of(name)));
         let of_wanted = |wanted: &Wanted| match wanted {
             Wanted::Record(name) | Wanted::Header(name) | Wanted::Length(name) => of_name(name),
-            // Upkeep frees pages without a look at their key.
+            // Upkeep frees the pages of an object without checking the lock of its key.
             Wanted::Cells { owner, .. } => Some(Target::of(Position::of(owner))),
             Wanted::Keys { .. } | Wanted::Count(_) => Some(Target::Shard),
             Wanted::Limit { .. } => None,
@@ -88,7 +91,7 @@ impl Proposal<'_> {
         Err(self.meet(Obstacle::Locked(targets.into())))
     }
 
-    /// Answers the first questions of a transaction that has their locks. Returns `None` if that needs a later proposal.
+    /// Answers the first questions of a transaction that holds their locks. Returns `None` if that needs a later proposal.
     ///
     /// # Errors
     /// A record is damaged, or an expired key is locked by another reader too.
@@ -135,14 +138,14 @@ impl Proposal<'_> {
                 break;
             }
         }
-        // The keys are judged and stay locked, so the same questions will get the same answers.
+        // The keys were checked for expiry and stay locked, so the same questions will get the same answers.
         Ok(Some(if bytes > bytes_max { vec![Found::TooLarge(bytes)] } else { answers }))
     }
 
     /// Checks that there is room for the writes of a transaction. Returns the bytes that they add, or 0.
     ///
     /// # Errors
-    /// There is none, or a record is damaged.
+    /// There is no room, or a record is damaged.
     pub fn check_writes(&mut self, writes: &ShardWrites) -> Result<u64, Error> {
         let purpose = Purpose::consume_if(writes.consumes);
         let growth = self.growth();
@@ -199,7 +202,7 @@ impl Proposal<'_> {
                 self.note_if_detached(name);
                 match ShardRecord::decode(record).map(|header| header.kind) {
                     Some(Kind::PagedString) => _ = self.paged_strings.insert(name.clone()),
-                    // The writes do not tell when its fields expire, so the leader must look.
+                    // The writes do not tell when the hash's fields expire, so the leader must look.
                     Some(Kind::Hash) => self.note_field_expiry(name, 0),
                     _ => {}
                 }
@@ -220,7 +223,7 @@ impl Proposal<'_> {
     /// Reads a line of the ledger.
     ///
     /// # Errors
-    /// It is missing or damaged.
+    /// The line is missing or damaged.
     pub fn line(&self, name: &[u8]) -> Result<Line, Error> {
         let line = self.peek(name, |record| Some(Line::decode(ShardRecord::decode(record)?.value)))?;
         line.unwrap_or_else(|| Line::decode(&[]))
@@ -229,7 +232,7 @@ impl Proposal<'_> {
     /// Frees a line of the ledger.
     ///
     /// # Errors
-    /// It is damaged.
+    /// The line is damaged.
     pub fn remove_line(&mut self, name: &[u8]) -> Result<(), Error> {
         if let Some(before) = self.peek(name, |record| Some(record.len()))? {
             let removal =
@@ -239,7 +242,7 @@ impl Proposal<'_> {
         Ok(())
     }
 
-    /// `shorten` may give a stand-in for the record of a key.
+    /// Answers a question for one record. `shorten` may return a shorter stand-in for the record of a key.
     fn answer_record(
         &mut self,
         name: &Bytes,
@@ -249,7 +252,7 @@ impl Proposal<'_> {
     ) -> Result<bool, Error> {
         let position = Position::of(name);
         let header = record_name::split(name).0;
-        // The end of this proposal may remove a hollow key.
+        // The end of this proposal may remove the key, if its last cell has expired.
         if self.expiring.contains(header) {
             return Ok(false);
         }
@@ -277,8 +280,8 @@ impl Proposal<'_> {
     ) -> Result<bool, Error> {
         let key = if record_name::is_of_object(owner) { self.owner_of(owner)? } else { None };
         let key = key.as_ref().unwrap_or(owner);
-        // A scan finds only stored cells. Each change of them also changes the header, and the lock keeps further ones away.
-        // Only upkeep frees pages without that.
+        // A scan finds only stored cells. Each change of a cell also changes the header, and the lock prevents further changes.
+        // Only upkeep frees pages without changing the header.
         let frees_pages = || {
             let in_flight = self.base.entries();
             let entries = in_flight.iter().map(|entry| &entry[..]).chain([self.writes.as_bytes()]);
@@ -345,12 +348,13 @@ fn long_string(record: &[u8]) -> Option<ShardRecord<'_>> {
         .then_some(header)
 }
 
-/// The deletion or the successor of this stand-in is that of the record, and [`write_all`] takes the sizes from the stored one.
+/// A stand-in for a long string, with an empty value. Deleting or replacing it yields the same write as for the real record, and
+/// [`write_all`] takes the sizes from the stored record.
 fn without_value(record: &[u8]) -> Option<Bytes> {
     Some(ShardRecord { value: &[], ..long_string(record)? }.to_vec().into())
 }
 
-/// Commands take the length of a string with pages from its header.
+/// A stand-in for a long string that holds only its length. It is the header of a string with pages, from which commands take the length.
 fn with_only_length(record: &[u8]) -> Option<Bytes> {
     let header = long_string(record)?;
     let value = PagedString::stand_in(header.value.len());
@@ -376,13 +380,13 @@ fn write_all(transaction: &mut Transaction<'_>, writes: &ShardWrites) -> Result<
                 record.clear();
                 cell.encode(&mut record);
                 let mut difference = Difference::between(before.as_deref(), was, &cell);
-                // The key has only got another object, which no watch may take for a change.
+                // Only the key's object was replaced, which no watch may report as a change.
                 if Home::in_record(&record).is_some_and(|home| home.changed_at.is_some()) {
                     (difference.was, difference.is) = (Counts::default(), Counts::default());
                 }
                 transaction.put(&change.name, Some(&record), &difference)?;
             }
-            // The collection has come and gone, but its edits need a revision.
+            // The collection was created and deleted again, but its edits need a revision.
             None if change.edits.is_some() && !old.has_value() => transaction.writes.add_blank(),
             None => {
                 let before = before.as_ref().map_or(0, Vec::len);

@@ -21,7 +21,7 @@ struct LastPiece {
 }
 
 impl Proposal<'_> {
-    /// Gives each long string among some changes an object and a piece.
+    /// Moves each long string in `changes` into the one piece of an object.
     pub(super) fn move_long_strings(&mut self, changes: &mut [KeyChange]) -> Result<(), Error> {
         let mut last: Option<LastPiece> = None;
         for (count, change) in (0..).zip(changes) {
@@ -63,7 +63,7 @@ impl Proposal<'_> {
         Ok(self.may_pack && has_room && is_of_commands && !self.has_service_cells(name)?)
     }
 
-    /// Removes an object without a key at once, if it has one piece. Returns whether it has done so.
+    /// Removes an orphaned object at once, if it consists of one piece. Returns whether it has done so.
     pub(super) fn remove_piece(&mut self, object: &Bytes) -> bool {
         let mark = self.writes.mark();
         let mut transaction = Transaction::begin(self.base, self.partition, self.writes);
@@ -99,7 +99,7 @@ pub(super) fn write_piece(
 
 /// As [`Proposal::remove_piece`]. So a string that replaces another one needs room only for their difference, and no sweep.
 ///
-/// Any other object needs a tombstone, as does one whose piece is damaged or lies on another node.
+/// Any other object needs a tombstone, as does an object whose piece is damaged or lies on another node.
 pub(super) fn remove_piece(transaction: &mut Transaction<'_>, object: &Bytes) -> bool {
     if transaction.base.fetched().is_some() {
         return false;

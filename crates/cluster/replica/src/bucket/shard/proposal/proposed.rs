@@ -12,11 +12,11 @@ use crate::bucket::changes;
 pub struct Proposed {
     /// The changes, for [`changes::each`].
     pub changes: Bytes,
-    /// The revision of the last one.
+    /// The revision of the last change.
     pub revision: u64,
     /// The bytes that the records of the shard gain.
     pub growth: i64,
-    /// The part of that before the position of [`Proposal::count_until`].
+    /// The part of `growth` before the position that was passed to [`Proposal::count_until`](super::Proposal::count_until).
     pub counted_growth: i64,
     /// The headers of keys that have expired.
     pub expired: Vec<Bytes>,
@@ -28,7 +28,7 @@ pub struct Proposed {
     pub events: Vec<KeyEvent>,
     /// The positions of keys that may have left dead cells.
     pub cleared: Vec<Position>,
-    /// The names of its detached nodes.
+    /// The names of the detached nodes that the proposal has written or found.
     pub detached: Vec<Bytes>,
     /// The revision of the leader's latest flush mark, which may not be stored yet, or 0.
     pub flushed_until: u64,
@@ -36,13 +36,13 @@ pub struct Proposed {
     pub(super) deadline_ms: Option<u64>,
     /// The clients that wait for a change.
     pub waits: Vec<Wait>,
-    /// The waiters that have asked again.
+    /// The blocked clients that have retried their requests.
     pub retried: Vec<Waiter>,
     /// Whether a result may depend on an entry in flight. The replies must wait for all of those entries then.
     pub has_seen_in_flight: bool,
-    /// Whether a change may end a value.
+    /// Whether a change may remove a value.
     pub has_removals: bool,
-    /// Whether a request that was put off needs all entries applied.
+    /// Whether a deferred request needs all entries in flight to be applied first.
     pub needs_drain: bool,
     /// The contents of the entries that must precede this one, for [`changes::before_images`].
     pub before_images: Vec<Vec<u8>>,
@@ -52,9 +52,9 @@ pub struct Proposed {
 pub struct TtlChange<'d> {
     /// The name of the record.
     pub name: &'d [u8],
-    /// Its old deadline.
+    /// The record's old deadline.
     pub before_ms: Option<u64>,
-    /// Its new deadline.
+    /// The record's new deadline.
     pub after_ms: Option<u64>,
 }
 

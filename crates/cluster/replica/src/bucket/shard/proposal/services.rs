@@ -21,11 +21,11 @@ use crate::bucket::transaction::records::{Records, Touched, cells_of};
 use crate::bucket::transaction::steps::StepState;
 use crate::bucket::transaction::{Step, visit_cell};
 
-/// The most bytes of records that one transaction reads. One of the largest values can replace another.
+/// The most bytes of records that one transaction reads. That is enough to replace one value of the maximum size by another.
 const READ_BYTES_MAX: usize = 160 * 1024 * 1024;
 /// A request on a longer record, or with a longer value, must count its memory.
 const SHORT_RECORD_BYTES_MAX: usize = 32 * 1024;
-/// A search reads at most so many pieces of a key for one proposal.
+/// The most pieces of a key that a search reads in one proposal.
 const SEARCH_PIECES_MAX: usize = 16;
 
 /// A record as a service sees it.
@@ -39,7 +39,7 @@ impl Proposal<'_> {
     /// Runs a request on the header of a key.
     ///
     /// # Errors
-    /// That of the request, or the record is damaged, or there is no room.
+    /// The request fails, the record is damaged, or there is no room.
     pub fn run_one(
         &mut self,
         (position, name): (Position, &Bytes),
@@ -141,9 +141,9 @@ impl Proposal<'_> {
         result
     }
 
-    /// Runs the requests of a transaction in order. The changes of a group of them count only if each has made some.
+    /// Runs the requests of a transaction in order. The changes of a group are kept only if each of its requests has made a change.
     ///
-    /// Returns the groups that do not count.
+    /// Returns the groups whose changes were dropped.
     ///
     /// # Errors
     /// As [`Proposal::run_one`], or the changes are too large for one entry.
@@ -216,7 +216,7 @@ impl Proposal<'_> {
         self.check_key(Position::of(header))?;
         let bucket = self.bucket;
         self.see_all();
-        // The order knows nothing of a flush.
+        // The ordered index does not reflect a flush.
         if self.flushed_until(Position::of(header)) > 0 {
             self.expire(header)?;
             if self.has_met_expired {
@@ -225,7 +225,7 @@ impl Proposal<'_> {
         }
         for _ in 0..SEARCH_PIECES_MAX {
             let mut partition = bucket.enter(Position::of(header))?;
-            // An order follows the changes of proposals, but it can be built only from stored records.
+            // An ordered index follows the changes of proposals, but it can be built only from stored records.
             if partition.orders.complete(header).is_none() && (!self.is_drained() || self.has_changed(header))
             {
                 self.made.needs_drain = true;
@@ -277,7 +277,8 @@ impl Proposal<'_> {
         names.into_iter().try_for_each(|name| self.load_once(records, surpluses, name, before))
     }
 
-    /// `before` is the number of bytes that the proposal had read before the transaction.
+    /// Adds a record to `records`, unless it is there already. `before` is the number of bytes that the proposal had read before the
+    /// transaction.
     fn load_once(
         &mut self,
         records: &mut Records,

@@ -16,11 +16,11 @@ use crate::bucket::ShardState;
 use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::scan::PieceSize;
 
-/// The records of one step of a count. Requests wait for it.
+/// The most records and bytes that one step of a count reads. Requests wait during that step.
 const COUNTED_PIECE: PieceSize = PieceSize { records: 4096, bytes: 2 * 1024 * 1024 };
 
 impl ShardState {
-    /// The headers of the strays among the first objects of a range, in a bucket with so many shards. Also returns the position of
+    /// The headers of the strays among the first objects of a range, if the bucket had `shards` shards. Also returns the position of
     /// the rest.
     ///
     /// # Errors
@@ -56,12 +56,12 @@ impl ShardState {
 }
 
 impl Proposal<'_> {
-    /// Keeps each object with its key as if the bucket had so many shards already.
+    /// Keeps each object with its key as if the bucket had the given number of shards already.
     pub fn prepare_for_shards(&mut self, shards: u8) {
         self.object_shards = shards;
     }
 
-    /// On fetched records: lets the object of a key follow it, if that is a stray. The key does not count as changed.
+    /// In a transaction across shards: moves a key's object to the key, if the object is a stray. The key does not count as changed.
     ///
     /// # Errors
     /// A record is damaged.
@@ -70,7 +70,7 @@ impl Proposal<'_> {
         let Some(header) = ShardRecord::decode(&record) else { return Ok(()) };
         let (Some(mut home), value) = Home::split(header.kind, header.value) else { return Ok(()) };
         if is_apart(&home.object, name, self.object_shards) {
-            // `divide` moves the objects whose anchors were written, and judges the counts no more than the shard does.
+            // `divide` moves the objects whose anchors were written, and ignores the counts, as the shard does.
             let unseen =
                 Difference { before: 0, is_kept: true, was: Counts::default(), is: Counts::default() };
             let cleared = self.peek(&home.object, |anchor| ShardRecord::decode(anchor)?.cleared)?;
@@ -81,7 +81,7 @@ impl Proposal<'_> {
         Ok(())
     }
 
-    /// Gives the upper half of a shard the flush mark of the whole, if that has one.
+    /// Gives the upper half of a shard the flush mark of the whole shard, if there is one.
     ///
     /// # Errors
     /// The mark is damaged.
@@ -111,17 +111,17 @@ impl Proposal<'_> {
         Ok((bytes, rest))
     }
 
-    /// Reports the growth before a position [apart](super::Proposed::counted_growth). Call it before the first change.
+    /// Reports the growth before `position` [separately](super::Proposed::counted_growth). Call it before the first change.
     pub fn count_until(&mut self, position: Position) {
         self.writes.count_until(position);
     }
 
-    /// Leaves a request that would make a stray to a transaction across shards, which copies the pages.
+    /// Rejects a request that would make a stray, so that it runs as a transaction across shards, which copies the pages.
     pub(super) fn check_claims(&self, changes: &[KeyChange]) -> Result<(), Error> {
         let claims = changes.iter().filter(|change| change.claims_object && !self.is_across_shards());
         for (home, name) in claims.filter_map(|change| Some((change.home.as_ref()?, &change.name))) {
             let is_stray_with = |header: &[u8]| is_apart(&home.object, header, self.object_shards);
-            // The port for Redis Cluster cannot widen a request, and its keys share a slot.
+            // The port for Redis Cluster cannot rerun a request across shards, and its keys share a slot.
             if is_stray_with(name) && !self.owner_of(&home.object)?.is_some_and(|owner| is_stray_with(&owner))
             {
                 return Err(Error::other_shard());

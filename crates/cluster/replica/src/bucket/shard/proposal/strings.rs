@@ -1,4 +1,4 @@
-//! Strings with pages, for those who need them whole: services, and watches.
+//! Assembles strings with pages for services and watches, which need the whole value.
 //!
 //! A watch derives the old values of such a string from the stored one, by the edits in the log. So an entry that deletes or replaces the
 //! string follows a before-image, as long as the log contains a change that continues it. The image has the name of the string's
@@ -18,24 +18,24 @@ use super::Proposal;
 use crate::bucket::write_set::Mark;
 use crate::bucket::{ShardState, changes, decode};
 
-/// Before-images share an entry up to so many bytes.
+/// The most bytes of before-images that share one entry.
 const IMAGE_ENTRY_BYTES: usize = 1024 * 1024;
-/// A blind write sees at most so many zeros in place of a string with pages.
+/// The most zeros that a blind write sees in place of a string with pages.
 const STAND_IN_BYTES: usize = 16 * 1024;
 
 /// A string that needs a before-image.
 struct Abandoned<'n> {
     owner: &'n [u8],
-    /// The revision of its last edit.
+    /// The revision of the string's last edit.
     edited_at: u64,
     bytes: usize,
 }
 
 /// What an entry does to a string without an object.
 struct StringChanges {
-    /// Whether its first change is an edit of the stored value.
+    /// Whether the entry's first change of the string is an edit of the stored value.
     edits_stored: bool,
-    /// Whether any change deletes or replaces it.
+    /// Whether any change deletes or replaces the string.
     is_replaced: bool,
 }
 
@@ -64,7 +64,7 @@ impl Base<'_> {
         run_for(string.length, || string.assemble(&mut |number| self.page(owner, position, number))).map(Some)
     }
 
-    /// The record of a key, or that of the string to which an object belongs.
+    /// The header of a key, or the header of the string to which an object belongs.
     fn header_of(self, name: &[u8]) -> Result<Option<Bytes>, Error> {
         let record = self.record(Position::of(name), name)?;
         if !record_name::is_of_object(name) {
@@ -77,7 +77,7 @@ impl Base<'_> {
         }))
     }
 
-    /// The value of a page. `position` is that of its owner.
+    /// The value of a page. `position` is the position of the page's owner.
     fn page(self, header: &[u8], position: Position, number: u64) -> Result<Option<Bytes>, Error> {
         let name = page_name(header, number);
         let position = page_position(position, number);
@@ -95,15 +95,15 @@ impl Base<'_> {
 }
 
 impl Proposal<'_> {
-    /// Says whether the next request of a service replaces its strings without a look at them, so that it needs none of their pages.
+    /// Sets whether the next request of a service replaces its strings without reading them, so that it needs none of their pages.
     pub fn set_blind(&mut self, is_blind: bool) {
         self.is_blind = is_blind;
     }
 
     /// The record that a service sees in place of the header of a string with pages.
     ///
-    /// It declares the pages under its key dead, and refers to no object. So whichever change the service makes on top of it, the pages
-    /// are removed afterwards.
+    /// The record marks the pages under its key as dead, and refers to no object. So whichever change the service makes on top of it, the
+    /// pages are removed afterwards.
     pub(super) fn assemble(&mut self, name: &Bytes, record: &[u8]) -> Result<Vec<u8>, Error> {
         let header = ShardRecord::decode(record).ok_or_else(damaged)?;
         let string = PagedString::decode(header.value)?;
@@ -152,7 +152,7 @@ impl Proposal<'_> {
         Ok(has_cell? != Some(false))
     }
 
-    /// The before-images that watches may need. A watch that lacks one ends as if its revision had left the log.
+    /// The before-images that watches may need. A watch that lacks its image ends as if its revision had left the log.
     pub(super) fn before_images(&self, entry: &[u8]) -> Vec<Vec<u8>> {
         let mut entries = Vec::<Vec<u8>>::new();
         // A deletion must work on a full disk.
@@ -177,7 +177,8 @@ impl Proposal<'_> {
         entries
     }
 
-    /// The latest edits come first, because the most watches have yet to report them.
+    /// The strings that `entry` deletes or replaces, and that need a before-image. The most recently edited come first, because the most
+    /// watches have yet to report those edits.
     fn abandoned_strings<'e>(&self, entry: &'e [u8]) -> Vec<Abandoned<'e>> {
         let mut under_keys = BTreeMap::new();
         let mut continued_objects = BTreeSet::new();
@@ -207,7 +208,7 @@ impl Proposal<'_> {
         all
     }
 
-    /// With `edits_stored`, the entry continues the stored value before it abandons the string.
+    /// Describes a deleted or replaced string, if it needs a before-image. With `edits_stored`, the entry first edits the stored value.
     fn abandoned<'n>(&self, owner: &'n [u8], edits_stored: bool) -> Option<Abandoned<'n>> {
         let record = self.base.header_of(owner).ok()??;
         let paged = PagedString::in_record(&record);

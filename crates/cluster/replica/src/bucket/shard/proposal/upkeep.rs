@@ -22,7 +22,7 @@ impl Proposal<'_> {
     /// The record is damaged, or the disk is full.
     pub fn expire(&mut self, name: &Bytes) -> Result<(), Error> {
         let position = Position::of(name);
-        // No transaction has seen a flushed value, and it must go before its mark.
+        // No transaction has seen a flushed value, and it must be removed before its flush mark.
         if self.is_locked(position) && !self.is_flushed(name)? {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl Proposal<'_> {
         }
     }
 
-    /// Removes the keys that the expiry of their last cell has left hollow. Call it after the last request.
+    /// Removes the keys that are empty because their last cell has expired. Call it after the last request.
     ///
     /// # Errors
     /// A record is damaged, or the disk is full.
@@ -97,7 +97,7 @@ impl Proposal<'_> {
                 self.discard(name, record)?;
             }
         }
-        // Only its header shows that a cell is dead, so the header must not go in an earlier entry than the cell.
+        // Only its header shows that a cell is dead, so the header must not be removed in an earlier entry than the cell.
         for (name, record) in bare_headers {
             if !self.may_have_cells(name)? {
                 self.discard(name, record)?;

@@ -13,14 +13,14 @@ use super::Proposed;
 use crate::bucket::write_set::WriteSet;
 use crate::bucket::{Partition, ShardTable};
 
-/// The buffers of a proposal, and its table. The default one has a table of its own, which is empty between proposals.
+/// The buffers of a proposal, and its table. The default workspace has a private table, which is empty between proposals.
 pub struct Workspace {
     pub(super) rows: Arc<Mutex<Table>>,
     pub(super) cache_bytes_max: usize,
     pub(super) writes: WriteSet,
     pub(super) partition: Partition,
     pub(super) copies: BytesMut,
-    /// These are empty between proposals. So a read neither builds nor drops them.
+    /// This field and those below are empty between proposals. They live here so that a read neither builds nor drops them.
     pub(super) made: Proposed,
     pub(super) doubted_objects: BTreeSet<Bytes>,
     pub(super) paged_strings: BTreeSet<Bytes>,
@@ -56,7 +56,7 @@ impl Workspace {
         }
     }
 
-    /// Limits the clean pages that the table of a leader keeps after its next proposals.
+    /// Limits the bytes of clean pages that the leader's table caches after each later proposal.
     #[inline]
     pub fn limit_cache(&mut self, bytes_max: usize) {
         self.cache_bytes_max = bytes_max;

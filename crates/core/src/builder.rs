@@ -136,7 +136,7 @@ impl Builder {
         self.with("token", "token", &token.into())
     }
 
-    /// Expects so many nodes to start together, including this one. When they have found each other through
+    /// Expects this number of nodes to start together, including this one. When they have found each other through
     /// [`join`](Self::join), one founds the cluster and the others join it. So all of them can run the same program.
     ///
     /// They need the same number and the same founding [`token`](Self::token). Later nodes may keep this call: they join the

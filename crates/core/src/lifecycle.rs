@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use crate::hooks::Hooks;
 use crate::reload::Reload;
 
-/// A node that stops waits so long for the HTTP requests that have begun.
+/// The time that a stopping node waits for the HTTP requests that have begun.
 const BODY_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The owner of a running node. The handles of the program share it.

@@ -5,7 +5,7 @@ pub(crate) use slipring_storage::memory_of_process as bytes;
 
 /// With less memory, a node is killed under a heavy load. A limit of 256 MB is just above it.
 pub const MEMORY_BYTES_MIN: u64 = 240 << 20;
-/// A node in little memory takes so much under load, besides its clients and its waiting threads.
+/// The bytes that a node with little memory takes under load, besides its clients and its waiting threads.
 pub const LOADED_BYTES: u64 = 192 << 20;
 /// The memory for the process itself and for the buffers of the disk engine, before buckets in memory get their part.
 const BUFFERS_BYTES: u64 = 256 << 20;

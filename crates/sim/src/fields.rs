@@ -18,7 +18,7 @@ const LARGE_FIELD: u8 = 100;
 const LARGE_FIELD_CELLS: usize = 2_500;
 /// The times to live of keys.
 const LIVES_MS: std::ops::Range<u64> = 100..2_000;
-/// An expired key may live on for so long, because clocks differ.
+/// An expired key may live on for this long, because clocks differ.
 const CLOCK_MARGIN_MS: u64 = 5_000;
 
 static FIELDS_SERVICE: FieldService = FieldService;

@@ -120,7 +120,7 @@ impl Host {
         self.index + 100 * self.disks.times_replaced()
     }
 
-    /// Starts a process. A node that belongs to no cluster yet asks the `seeds`, and expects so many hosts.
+    /// Starts a process. A node that belongs to no cluster yet asks the `seeds`, and expects the `expected` number of hosts.
     pub(crate) fn start(&mut self, network: &Arc<Network>, seeds: Vec<String>, expected: Option<NonZeroU32>) {
         self.lives += 1;
         self.disks.cells.restart();

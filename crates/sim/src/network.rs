@@ -51,7 +51,7 @@ const RESEND_MS: u64 = 200;
 /// The longest such wait: a packet that is lost more often arrives after it.
 const RESEND_MS_MAX: u64 = 1_600;
 
-/// An urgent message waits for so many bytes at most: those that the kernel has accepted, and one piece of a frame.
+/// The most bytes for which an urgent message waits: those that the kernel has accepted, and one piece of a frame.
 const UNSENT_BYTES: u64 = 384 * 1024;
 
 /// The rest after two hosts have refused each other, in milliseconds.

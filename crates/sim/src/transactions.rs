@@ -39,7 +39,7 @@ const REST_MS: Range<u64> = 1..60;
 /// The lists that clients use at a time. One of them is replaced in each period, so none grows long.
 const LISTS: u64 = 6;
 const PERIOD_MS: u64 = 700;
-/// An element has so many digits, so that a list soon has pages.
+/// An element has this many digits, so that a list soon has pages.
 const ELEMENT_DIGITS: usize = 100;
 /// The entries of a short log. A replica that falls out of it fetches prepared transactions with its records.
 const SHORT_LOG: u64 = 96;

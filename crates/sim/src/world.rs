@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// Lets an event happen so much later.
+    /// Lets an event happen `in_ms` milliseconds later.
     pub(crate) fn schedule(&mut self, in_ms: u64, event: Event) {
         self.agenda.add(self.journal.now_ms() + in_ms, event);
     }

@@ -30,10 +30,11 @@ use shard::{ArchivedShard, ShardState};
 
 /// The longest time between two writes of the segment.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(10);
-/// It is also written once a shard has its share of so many entries, long before that shard would slow its writers.
+/// The segment is also written once a shard has its share of this many entries, long before that shard would slow its writers.
 const COMMIT_ENTRIES: usize = 100_000;
-/// A segment ends with so many files, or after this time. Pruning removes whole segments.
+/// The number of files at which a segment ends. Pruning removes whole segments.
 const SEGMENT_FILES: usize = 512;
+/// The time after which a segment ends.
 const SEGMENT_TIME: Duration = Duration::from_secs(3_600);
 /// The delay after a round that has found no entry, and after one that has read them all.
 const IDLE_DELAY: Duration = Duration::from_secs(1);

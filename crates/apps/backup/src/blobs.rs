@@ -24,9 +24,9 @@ use crate::transfers::{Downloads, READ_AHEAD_BYTES};
 
 /// The interval between two notes of the progress.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
-/// A blob that is replaced during its read, or an upload that loses its node, begins again so often.
+/// The most attempts to read a blob that is replaced meanwhile, or to finish an upload that loses its node.
 const ATTEMPTS_MAX: usize = 8;
-/// Most blobs are compressed already. So many bytes of a file show whether it is.
+/// The bytes of a file that are tested for compressibility. Most blobs are compressed already.
 const TRIAL_BYTES: usize = 16 * 1024;
 /// The most names of unreadable blobs in a manifest. The messages of the backup name them all.
 const LOST_NAMES_MAX: usize = 100;

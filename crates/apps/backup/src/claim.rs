@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::key::random;
 use crate::target::Target;
 
-/// The holder must answer a challenge within so many pauses. It looks for one after each pause.
+/// The holder must answer a challenge within this many pauses. It looks for one after each pause.
 const SILENT_PAUSES: usize = 5;
 /// Enough for the starts of the largest cluster.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

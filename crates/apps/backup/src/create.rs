@@ -34,15 +34,16 @@ use crate::transfers::Uploads;
 use crate::verify::read_back;
 use shards::Followed;
 
-/// The next backup is a full one after so many layers of a part, or so many increments. A reader keeps a file of each layer in memory.
+/// The next backup is a full one after this many layers of a part. A reader keeps a file of each layer in memory.
 const LAYERS_MAX: usize = 16;
+/// The next backup is a full one after this many increments.
 const INCREMENTS_MAX: u32 = 1_000;
 /// The least time between two notes of the progress. Large manifests are written less often.
 const NOTE_INTERVAL: Duration = Duration::from_millis(250);
 const NOTE_DELAY_FACTOR: u32 = 20;
-/// A shard is read so often if its log outruns the backup, or its snapshot expires.
+/// The most attempts to read a shard whose log outruns the backup, or whose snapshot expires.
 const SHARD_ATTEMPTS: usize = 3;
-/// A backup begins again so often because a bucket was replaced. It keeps the files that it has written.
+/// The most restarts of a backup because a bucket was replaced. The backup keeps the files that it has written.
 const RESTARTS_MAX: usize = 8;
 /// The most bytes of the log between two pages of a shard. Without this limit, fast writers would leave no time for pages.
 const LOG_BYTES_PER_PAGE: u64 = 4 * 1024 * 1024;

@@ -15,7 +15,7 @@ use crate::key::{Key, sha256};
 use crate::target::{Listed, Target};
 use crate::transfers::{Downloads, READ_AHEAD_BYTES, Uploads};
 
-/// A file ends once its content has so many bytes.
+/// The size of the content at which a file ends.
 pub(crate) const FILE_BYTES: usize = 4 * 1024 * 1024;
 /// Its last item may be the largest cell.
 const FILE_BYTES_MAX: u64 = slipring_model::limits::CELL_FRAME_BYTES_MAX as u64;

@@ -153,7 +153,7 @@ pub(crate) enum Gap {
     Skipped,
     /// It could not be read, for this cause.
     Failed(String),
-    /// So many blobs could not be read. `names` has the first ones.
+    /// `count` blobs could not be read. `names` has the first ones.
     LostBlobs { names: Vec<String>, count: usize },
     /// In the restore of a moment: every backup has read it afterwards.
     #[serde(skip)]

@@ -19,7 +19,7 @@ use crate::key::random;
 use crate::manifest::Summary;
 use crate::target::Target;
 
-/// A pin ends so long after its last renewal. Most of that time is a margin for clocks that differ.
+/// The time from the last renewal of a pin to its end. Most of that time is a margin for clocks that differ.
 const LEASE: Duration = Duration::from_secs(15 * 60);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 const PREFIX: &str = "pin-";

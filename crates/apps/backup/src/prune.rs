@@ -26,7 +26,7 @@ const DELETIONS_MAX: usize = 1_024;
 pub struct Retention {
     /// The number of chains for each cluster. At least one stays.
     pub chains: usize,
-    /// Keeps the backups that are at most so many milliseconds older than the newest one of their cluster.
+    /// Keeps the backups that are at most this many milliseconds older than the newest one of their cluster.
     pub within_ms: Option<u64>,
     /// The interval of the schedule that prunes. With it, every moment of `chains` intervals and of `within_ms` can still be
     /// restored, however many other backups the target has.

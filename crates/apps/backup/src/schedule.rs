@@ -37,7 +37,7 @@ use reports::Reports;
 
 /// The interval between two looks at the schedule.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// After a failure, the next attempt waits so many milliseconds, or one interval of the schedule.
+/// After a failure, the next attempt waits this many milliseconds, or one interval of the schedule.
 const RETRY_MS: u64 = 300_000;
 /// The time limit for the silence of a bucket's server, and the time for which a step is repeated.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const STALL_LIMITS: (Duration, Duration) = (PATIENCE, Duration::from_secs(600));
 /// The most characters of a failure in the layout.
 const MESSAGE_CHARS_MAX: usize = 1_000;
-/// A backup waits at most so long until the archiver follows every log. A log that it begins later needs another backup.
+/// The longest that a backup waits until the archiver follows every log. A log that it begins later needs another backup.
 const ARCHIVER_PATIENCE: Duration = Duration::from_secs(5);
 /// Pruning reads every manifest, so it follows an increment only after this time. A full backup is always followed by it.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(600);

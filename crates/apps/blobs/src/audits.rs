@@ -19,9 +19,9 @@ use crate::limits::{PATIENCE, TICK};
 use crate::message::{Purpose, Question};
 use crate::metrics::Incident;
 
-/// A node that is up gets so many chances for one piece.
+/// The most attempts to get one piece from a node that is up.
 const ATTEMPTS_MAX: usize = 3;
-/// An audit chooses among so many extents from a random id on, so that large gaps between ids matter less.
+/// An audit chooses among this many extents from a random id on, so that large gaps between ids matter less.
 const CHOICES: u32 = 8;
 
 pub(crate) async fn run(host: Arc<BlobHost>) {

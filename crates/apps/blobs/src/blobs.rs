@@ -36,9 +36,9 @@ use crate::{audits, credits, expiry, journal, leases, sweep, tidy};
 
 /// The records must survive as many losses as the shards, which is two.
 const RECORD_COPIES: u8 = 5;
-/// A bucket takes no blob for so long before its deletion. That is far longer than a proposal may take.
+/// A bucket takes no blob for this long before its deletion. That is far longer than a proposal may take.
 const CLOSED_MS: u64 = 120_000;
-/// An objection waits so many ticks for a survey of the present nodes.
+/// The most ticks that an objection waits for a survey of the present nodes.
 const SURVEY_TICKS_MAX: usize = 5;
 
 /// The settings of blobs on one node.

@@ -16,7 +16,7 @@ use crate::host::BlobHost;
 use crate::ledger::Tally;
 use crate::metrics::Incident;
 
-/// A shard that is gone counts as so many failed audits at most, and a small one as one for each piece.
+/// The most failed audits that a lost shard counts as. A small shard counts as one for each piece.
 const FAILURES_PER_SHARD_MAX: usize = 8;
 
 #[derive(Clone)]

@@ -15,7 +15,7 @@ use crate::files::{FileId, ShardFiles};
 use crate::limits::BATCH_STRIPES;
 use crate::metrics::Incident;
 
-/// A node that starts without its shards waits so long for them, before it takes the disk for a new one.
+/// The time that a node which starts without its shards waits for them, before it treats the disk as new.
 const MOUNT_WAIT: Duration = Duration::from_secs(30);
 /// The pause between two test writes on a disk that has failed a write.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);

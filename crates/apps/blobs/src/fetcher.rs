@@ -17,7 +17,7 @@ use crate::limits::{BATCH_STRIPES, PATIENCE, SHORT_PATIENCE};
 use crate::message::Question;
 use crate::metrics::Incident;
 
-/// A read follows so many moves of its extent.
+/// The most moves of its extent that a read follows.
 const MOVES_MAX: usize = 4;
 
 pub(crate) struct Fetcher {

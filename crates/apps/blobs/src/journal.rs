@@ -13,7 +13,7 @@ use crate::error::wrong_answer;
 use crate::host::BlobHost;
 use crate::limits::TICK;
 
-/// The deletion of a bucket waits so many ticks for the audit log.
+/// The most ticks that the deletion of a bucket waits for the audit log.
 const DRAIN_TICKS_MAX: usize = 10;
 
 impl Journals for BlobHost {

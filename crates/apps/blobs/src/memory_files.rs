@@ -20,7 +20,7 @@ struct State {
 }
 
 impl MemoryFiles {
-    /// An empty store for at most so many bytes; 0 for no limit.
+    /// An empty store for at most `limit_bytes` bytes; 0 for no limit.
     #[must_use]
     pub fn new(limit_bytes: u64) -> Self {
         Self { limit_bytes: if limit_bytes == 0 { u64::MAX } else { limit_bytes }, state: Mutex::default() }

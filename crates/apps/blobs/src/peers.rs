@@ -19,7 +19,7 @@ use crate::files::FileId;
 use crate::limits::SHORT_PATIENCE;
 use crate::message::{Purpose, Question, decode, encode};
 
-/// A node that was silent comes last for so long, unless it answers before.
+/// A node that was silent comes last for this long, unless it answers before.
 const SUSPICION: Duration = Duration::from_secs(10);
 
 pub(crate) struct Peers {

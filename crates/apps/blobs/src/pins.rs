@@ -11,7 +11,7 @@ use slipring_catalog::Id;
 use slipring_model::BucketId;
 use tokio::time::Instant;
 
-/// A blob is pinned in its catalog after it has been open for so long.
+/// A blob is pinned in its catalog after it has been open for this long.
 const PIN_AFTER: Duration = Duration::from_secs(1);
 /// The most pinned blobs of one node in one bucket, which is a request of 512 KiB.
 const PINS_MAX: usize = 32 * 1024;

@@ -42,7 +42,7 @@ const CALM_INTERVAL: Duration = Duration::from_secs(20);
 const TROUBLED_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after a survey, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 30;
-/// So much of that duration does not count, so that the numbers of a small bucket follow each write.
+/// The part of a survey's duration that does not lengthen the pause after it, so that the numbers of a small bucket follow each write.
 const FREE_DURATION: Duration = Duration::from_millis(50);
 
 pub(crate) struct Surveyor {

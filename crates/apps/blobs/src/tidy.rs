@@ -17,7 +17,7 @@ use crate::host::BlobHost;
 use crate::limits::{PAGE_ITEMS, TICK};
 use crate::metrics::Incident;
 
-/// A read that has begun gets so long to end or to pin its blob.
+/// The time that a read in progress gets to end or to pin its blob.
 const GRACE_MS: u64 = 10_000;
 const STREAM_IDLE_MS_MAX: u64 = 600_000;
 /// The same limit if the node of the upload is no member. It may have joined so recently that this node does not know it yet.

@@ -19,7 +19,7 @@ use crate::host::BlobHost;
 
 const BOOK: &str = "book";
 const ID_BYTES_MAX: usize = 128;
-/// A transfer waits so long for the others.
+/// The time that a transfer waits for the others.
 const PATIENCE: Duration = Duration::from_secs(5);
 const BACKOFF_MS_MAX: u64 = 20;
 

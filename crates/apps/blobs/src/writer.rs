@@ -25,13 +25,13 @@ use crate::mover::{self, Pace};
 use crate::sender::Sender;
 use crate::write_access::within_scope;
 
-/// An upload tells the catalog so often that it goes on.
+/// The interval at which an upload tells the catalog that it is still running.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Two batches of six shards.
 const MEMORY_BYTES: usize = 2 * 6 * BATCH_STRIPES * PIECE_BYTES;
 /// The attempts to replace the shards that have failed during an upload.
 const MENDS_MAX: usize = 5;
-/// The leader of the bucket mends in the background, so it gets so many times the duration of the writer's attempt.
+/// The leader of the bucket mends in the background, so it gets this many times the duration of the writer's attempt.
 const LEADER_SLOWER: u32 = 4;
 /// The pause between two looks at its result.
 const MOVE_PAUSE: Duration = Duration::from_millis(100);

@@ -20,10 +20,11 @@ use crate::metrics::note_refusal;
 use crate::name::{check_read, check_values, not_strong, source_of_rules};
 use crate::store::{Store, wrong_answer};
 
-/// A page ends with so many entries, or after so many reads of the log.
+/// The most entries of a page.
 const PAGE_ENTRIES_MAX: usize = 64;
+/// The most reads of the log for one page.
 const PAGE_READS_MAX: usize = 16;
-/// The first page waits so long for the log to copy the latest changes.
+/// The time that the first page waits for the log to copy the latest changes.
 const CATCH_UP: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

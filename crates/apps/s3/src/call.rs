@@ -21,7 +21,7 @@ use crate::xml::Element;
 const XML_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The largest document with tags, CORS rules or a policy.
 pub(crate) const SETTING_BYTES_MAX: usize = 64 * 1024;
-/// The elements of a document count as so many times its bytes.
+/// The elements of a document count as this many times its bytes.
 const XML_MEMORY_FACTOR: usize = 4;
 
 pub(crate) struct Call<'b> {

@@ -14,7 +14,7 @@ use crate::xml::{Document, Element, malformed};
 
 /// The most objects of one request, as in S3.
 const OBJECTS_MAX: usize = 1_000;
-/// So many deletions run at a time, and share the syncs of their shard.
+/// The most deletions that run at a time. They share the syncs of their shard.
 const TOGETHER_MAX: usize = 64;
 
 pub(crate) async fn one(call: Call<'_>) -> Result<Response> {

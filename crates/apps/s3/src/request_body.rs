@@ -90,7 +90,7 @@ impl RequestBody {
 mod tests {
     use super::*;
 
-    /// Whether a body arrives that has so many bytes after each of so many seconds.
+    /// Whether a body arrives. Each of its `parts` is a delay in seconds and a length in bytes.
     async fn arrives(parts: Vec<(u64, usize)>) -> bool {
         let parts = futures::stream::iter(parts).then(|(seconds, bytes)| async move {
             tokio::time::sleep(Duration::from_secs(seconds)).await;

@@ -22,7 +22,7 @@ const CONFIRMATION_PAUSE: Duration = Duration::from_secs(2);
 /// The delays between two looks at the join addresses, and the most addresses in one look.
 const LOOKS: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 const LOOKED_AT_MAX: usize = 8;
-/// A join address counts as that of another cluster after so many refusals in a row.
+/// A join address counts as that of another cluster after this many refusals in a row.
 const REFUSALS_NEEDED: usize = 3;
 
 impl Bootstrap {

@@ -28,7 +28,7 @@ const ROLLED_BACK: &str = "identity/rolled back";
 const LATER_START: &str = "identity/later start";
 /// The incarnation of the start that an operator has allowed to take the id back.
 const RECLAIMED: &str = "identity/reclaimed";
-/// A reclaim also passes so many starts of a copy of which this directory has not heard.
+/// A reclaim also passes this many starts of a copy of which this directory has not heard.
 const UNKNOWN_STARTS: u64 = 100;
 
 /// The identity of a node in its data directory.

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 /// The time that a confirmation has after the founder has waited for dials.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
-/// The wait for dials has so many parts. A process that stands still answers no dial, and loses only one part.
+/// The number of parts into which the wait for dials is divided. A process that stands still answers no dial, and loses only one part.
 const PARTS: u32 = 8;
 /// The most other clusters that a node remembers.
 const SIGHTINGS_MAX: usize = 16;

@@ -269,7 +269,7 @@ impl Builder {
         self
     }
 
-    /// An exchange divides no range with at most so many records. With a low number, a test of few keys reaches every step.
+    /// An exchange divides no range with at most `records` records. With a low number, a test of few keys reaches every step.
     #[must_use]
     pub fn leaf_records(mut self, records: usize) -> Self {
         self.leaf_records = records;

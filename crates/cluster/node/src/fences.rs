@@ -34,11 +34,11 @@ use crate::node::Node;
 const SERVICE: &str = "label fence";
 /// The time for which a change is repeated, in request timeouts, while other fences or long requests are in its way.
 const PATIENCE_TIMEOUTS: u32 = 8;
-/// The leader of the layout group lifts a fence that has not changed for so many request timeouts.
+/// The leader of the layout group lifts a fence that has not changed for this many request timeouts.
 const ABANDONED_TIMEOUTS: u32 = 4;
 /// The time for a step whose duration is unknown. It takes many syncs in a row, so slow disks exceed the usual patience.
 const FIRST_STEP_PATIENCE: Duration = Duration::from_secs(15);
-/// While clients pause, a step may take so many times as long as the raising of the fence.
+/// While clients pause, a step may take this many times as long as the raising of the fence.
 const STEP_PATIENCE_FACTOR: u32 = 3;
 /// The least and the most delay between two attempts.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));

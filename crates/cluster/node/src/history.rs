@@ -19,9 +19,9 @@ use tokio::sync::oneshot;
 
 /// The protocol version from which the history has flushes.
 const FLUSHES_LEVEL: u8 = 15;
-/// The history omits a flush that repeats the last one within so many milliseconds. Test suites flush all the time.
+/// The history omits a flush that repeats the last one within this many milliseconds. Test suites flush all the time.
 const FLUSH_REPETITION_MS: u64 = 1_000;
-/// A flush waits so long for its record, because it must also work while the layout group has no majority.
+/// A flush waits this long for its record, because it must also work while the layout group has no majority.
 const FLUSH_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A change of the layout, before it has its author.

@@ -19,7 +19,7 @@ use crate::status::{Status, StopAdvice};
 
 /// The interval between two looks at the layout while a node leaves.
 const LEAVING_INTERVAL: Duration = Duration::from_millis(100);
-/// A node gives up leaving after an obstacle has stopped all its moves for so long. Its operator wants it to stop.
+/// A node gives up leaving after an obstacle has stopped all its moves for this long. Its operator wants it to stop.
 const BLOCKED_MAX: Duration = Duration::from_secs(30);
 /// The longest wait of a stop for new members. Supervisors commonly kill a process after 30 seconds.
 const SUCCESSORS_PATIENCE: Duration = Duration::from_secs(20);

@@ -15,7 +15,7 @@ use slipring_wire::{Reply, Request};
 
 use crate::peering::Peering;
 
-/// A peer's monotonic clock may run slower than this node's by one part in so many.
+/// A peer's monotonic clock may run slower than this node's by one part in this many.
 const DRIFT_SHARE: u32 = 100;
 /// An older report would shorten deadlines noticeably, so the peer is asked again.
 const AGE_MAX: Duration = Duration::from_secs(5);

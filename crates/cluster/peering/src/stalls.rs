@@ -16,7 +16,7 @@ use slipring_model::{Error, Moment};
 
 /// The interval at which the node notes that it runs, after a pause.
 pub const STALL_TICK: Duration = Duration::from_millis(50);
-/// After a pause, requests count as old for so many ticks. The ticks of a busy node take longer, as does its reading.
+/// After a pause, requests count as old for this many ticks. The ticks of a busy node take longer, as does its reading.
 const WAKING_TICKS: u32 = 4;
 
 /// The numbers of a node's stalls so far.

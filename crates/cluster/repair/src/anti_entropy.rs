@@ -31,13 +31,13 @@ use slipring_wire::{Differences, Digests, Invalidate, Store, Sums, Unanswered};
 use crate::metrics::RepairMetrics;
 pub(crate) use search::{Partner, RANGES_MAX, Search};
 
-/// So many partitions are searched together.
+/// The number of partitions that are searched together.
 pub(crate) const PARTITIONS_AT_ONCE: usize = 64;
 /// The cells of one answer stop at this number of bytes. The next round brings the rest.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of keys of the asking replica in one page.
 pub(crate) const PAGE_KEYS: usize = 2 * PIECE_RECORDS;
-/// A range with at most so many records is compared by one page, and not divided.
+/// A range with at most this many records is compared by one page, and not divided.
 pub const LEAF_RECORDS: usize = PAGE_KEYS;
 /// The maximum number of records that the asked replica compares with one page. It is larger, so that one answer brings
 /// all cells that the asking replica lacks.

@@ -19,8 +19,9 @@ use crate::anti_entropy::{AntiEntropy, unknown_bucket};
 use crate::hints::Hints;
 use crate::spread::spread;
 
-/// A page ends once it has so many bytes, or after this time.
+/// The bytes at which a page ends.
 const PAGE_BYTES: usize = 1024 * 1024;
+/// The time after which a page ends.
 const PAGE_TIME: Duration = Duration::from_millis(500);
 /// The time that a replica has for a page, with its exchanges.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@ use crate::in_sync::SyncTracker;
 
 /// The interval between two searches for new buckets with keys to count.
 const COUNT_INTERVAL: Duration = Duration::from_millis(200);
-/// After so many events the node pauses, because it disconnects subscribers with too many waiting messages.
+/// After this many events the node pauses, because it disconnects subscribers with too many waiting messages.
 const EVENTS_AT_ONCE: usize = 100;
 const EVENTS_PAUSE: Duration = Duration::from_millis(3);
 /// The age of an expiry before its event, in milliseconds. A write that set it may still be under way until then.

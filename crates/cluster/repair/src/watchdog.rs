@@ -16,9 +16,9 @@ use tokio::time::sleep;
 /// A shorter stall is none, even if requests have a shorter time limit.
 const STALL_MIN: Duration = Duration::from_secs(1);
 const DISK_TICK: Duration = Duration::from_millis(200);
-/// A sync may take so many times as long as a write, because a busy disk has much to write for it.
+/// A sync may take this many times as long as a write, because a busy disk has much to write for it.
 const SYNC_STALLS: u32 = 10;
-/// A partition that stays locked for so many stalls, on a disk that answers, ends the node.
+/// A partition that stays locked for this many stalls, on a disk that answers, ends the node.
 const STUCK_STALLS: u32 = 15;
 
 fn stall(local: &LocalNode) -> Duration {

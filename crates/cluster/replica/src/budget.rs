@@ -301,7 +301,7 @@ mod tests {
         }
     }
 
-    /// The share of two seconds, in percent, that one queue works beside so many requests a second.
+    /// The share of two seconds, in percent, that one queue works beside `per_second` requests a second.
     fn percent_of_work(budget: &Budget, class: Class, per_second: u32) -> u128 {
         let (began, mut account) = (Instant::now(), Account::default());
         let (mut now, mut next_request, mut worked) = (began, began, Duration::ZERO);

@@ -19,7 +19,7 @@ use crate::bucket::Bucket;
 use crate::budget::PIECE_RECORDS;
 use crate::failure::{damaged, stored};
 
-/// A piece with several cells has at most so many bytes.
+/// The most bytes of a piece with several cells.
 const PIECE_BYTES: usize = 256 * 1024;
 
 /// The writes that this node holds for absent replicas.

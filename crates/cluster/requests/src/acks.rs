@@ -9,7 +9,7 @@ use crate::call::CallOptions;
 /// Checks that the replicas of a key can give the acknowledgements that a request asks for.
 ///
 /// # Errors
-/// `Invalid`: the bucket never has so many replicas. `Unavailable`: the key currently has fewer.
+/// `Invalid`: the bucket never has that many replicas. `Unavailable`: the key currently has fewer.
 pub(crate) fn check_acks(
     options: &CallOptions,
     access: Access,

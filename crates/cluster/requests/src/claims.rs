@@ -28,9 +28,9 @@ use crate::tenures::{Admission, ClaimId, End, Parked, Round, Tenure, Verdict};
 const ROUNDS_MAX: usize = 8;
 /// A peer that is alive may take the request timeout divided by this number for a grant. The parked writes need the rest.
 const GRANT_DIVISOR: u32 = 2;
-/// A former replica has learned the layout and ended its writes after so many request timeouts.
+/// A former replica has learned the layout and ended its writes after this many request timeouts.
 const SETTLING_TIMEOUTS: u32 = 2;
-/// For so many request timeouts after a peer has missed a claim, other claims do not wait for that peer.
+/// For this many request timeouts after a peer has missed a claim, other claims do not wait for that peer.
 const SILENCE_TIMEOUTS: u32 = 5;
 /// The interval at which a claim looks for the first connection to a peer.
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(5);

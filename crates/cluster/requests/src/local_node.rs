@@ -38,7 +38,7 @@ impl Timeouts {
         self.script.min(self.request / 2)
     }
 
-    /// The time in which healthy nodes learn a layout or answer a probe. A coordinator that waits so long does not yet count as late.
+    /// The time in which healthy nodes learn a layout or answer a probe. A coordinator that waits this long does not yet count as late.
     pub(crate) fn transition(&self) -> Duration {
         self.request / 5
     }

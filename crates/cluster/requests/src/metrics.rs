@@ -102,7 +102,7 @@ impl RequestMetrics {
         OwnLoad { at_ms, reads, writes, rejected: self.rejected.get(), unknown: self.unknown.get() }
     }
 
-    /// Counts a batch of so many requests.
+    /// Counts a batch of the given number of requests.
     pub(crate) fn count_batch(&self, requests: usize) {
         self.groups.inc();
         self.grouped.inc_by(requests as u64);

@@ -27,7 +27,7 @@ use run::{CellRunner, Counting, Output, contain, hint, transcode};
 use slipring_clients::Waiting;
 use slipring_clients::{ClientMemory, Held, counted};
 
-/// Most encoded requests and responses fit into so many bytes.
+/// Most encoded requests and responses fit into this many bytes.
 const USUAL_BYTES: usize = 128;
 
 const NO_ROOM_FOR_ANSWER: &str =

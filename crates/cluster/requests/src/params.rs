@@ -12,7 +12,7 @@ use crate::operation::Operation;
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
 const ANSWER_SHARE: u32 = 10;
 
-/// The deadlines of the requests in one batch differ from the first one by at most so many microseconds.
+/// The deadlines of the requests in one batch differ from the first one by at most this many microseconds.
 const DEADLINE_SPREAD_US: u64 = 10_000;
 
 /// The facts of a request that all requests of a batch share.

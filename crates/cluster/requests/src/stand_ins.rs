@@ -20,7 +20,7 @@ use crate::local_node::LocalNode;
 use crate::params::Origin;
 use crate::target::Target;
 
-/// A request tries at most so many stand-ins. They suffice for the largest quorum.
+/// The most stand-ins that a request tries. They suffice for the largest quorum.
 const CANDIDATES_MAX: usize = limits::REPLICAS_MAX as usize + 1;
 
 /// The reachable stand-ins of a key. They follow its slot on the ring of node ids, so reads ask the nodes that took the writes.

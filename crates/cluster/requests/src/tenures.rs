@@ -20,7 +20,7 @@ use slipring_wire::Claim;
 use smallvec::SmallVec;
 use tokio::sync::watch;
 
-/// The longest wait for the start of earlier writes. Only a hung disk takes so long.
+/// The longest wait for the start of earlier writes. Only a hung disk takes this long.
 const OPENING_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The right to coordinate the writes of one partition.

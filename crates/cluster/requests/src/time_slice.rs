@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const LENGTH: Duration = Duration::from_millis(100);
-/// The clock is read once for so many keys.
+/// The number of keys between two readings of the clock.
 const KEYS_PER_CHECK: usize = 4;
 
 #[derive(Default)]

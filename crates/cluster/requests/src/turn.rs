@@ -80,8 +80,8 @@ impl<T: Send + 'static> Turn<T> {
         self.batch.requests.load.is_queueing()
     }
 
-    /// Waits until the node has room for so many requests, which must follow at once. Returns `false` if that takes longer than
-    /// the time limit of a request. The owner must have all its answers.
+    /// Waits until the node has room for the given number of requests, which must follow at once. Returns `false` if that takes longer
+    /// than the time limit of a request. The owner must have all its answers.
     pub async fn queue(&self, requests: usize) -> bool {
         self.batch.requests.load.enqueue(requests, self.batch.requests.local.now()).await.is_ok()
     }

@@ -22,9 +22,9 @@ use tokio::task::JoinSet;
 use store::{Load, Session, Store};
 
 const VALUE_BYTES: usize = 100;
-/// Values are slices of so many random bytes, so that they cost nothing to make, and do not compress.
+/// Values are slices of this many random bytes, so that they cost nothing to make, and do not compress.
 const RANDOM_BYTES: usize = 4 << 20;
-/// A task reads the clock once for so many operations.
+/// The number of operations that a task runs between two readings of the clock.
 const OPERATIONS_PER_ROUND: usize = 16;
 /// The cluster may still be forming while the keys are written.
 const FILL_ATTEMPTS_MAX: usize = 600;

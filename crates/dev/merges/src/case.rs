@@ -87,7 +87,7 @@ impl Case {
         }
     }
 
-    /// The same case with so many replicas.
+    /// The same case with the given number of replicas.
     #[must_use]
     pub fn with_replicas(self, replicas: usize) -> Self {
         Self { replicas, ..self }

@@ -128,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// A part of so many bytes after each of so many seconds.
+    /// A body in `parts`. Each part is a delay in seconds and a length in bytes.
     fn body(parts: Vec<(u64, usize)>) -> Body {
         let parts = futures::stream::iter(parts).then(|(seconds, bytes)| async move {
             tokio::time::sleep(Duration::from_secs(seconds)).await;

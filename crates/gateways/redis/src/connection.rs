@@ -30,14 +30,14 @@ const FULL_TIME: Duration = Duration::from_secs(10);
 /// A node that is cut off closes its connections within this time after the first request has failed.
 const DEMOTION_TIME: Duration = Duration::from_millis(1500);
 
-/// A worker has so long to record a popped job.
+/// The time that a worker has to record a popped job.
 const HANDOVER_TIME: Duration = Duration::from_secs(1);
 
 /// The time that a client has to log in, if it must.
 const LOGIN_TIME: Duration = Duration::from_secs(60);
 const TOO_LARGE_BEFORE_LOGIN: &str = "ERR Protocol error: unauthenticated bulk length; log in first";
 
-/// A pipeline for a strong bucket is read up to about so many bytes before it starts, because each part costs a commit.
+/// A pipeline for a strong bucket is read up to about this many bytes before it starts, because each part costs a commit.
 const READ_AHEAD_BYTES_MAX: usize = 256 * 1024;
 
 /// Finished replies wait for later ones at most about this long.

@@ -28,7 +28,7 @@ const GROWTH_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The most bytes of waiting commands before the client has logged in. As in Redis.
 pub(super) const STRANGER_BYTES_MAX: usize = 16 * 1024;
 
-/// After a stall, a connection reads ahead for at most so many ticks.
+/// After a stall, a connection reads ahead for at most this many ticks.
 const DRAIN_ROUNDS_MAX: usize = 20;
 
 /// Received bytes of commands that have not run.

@@ -99,7 +99,7 @@ fn port_on(node: Node) -> (Port, watch::Sender<bool>) {
     (Port::new(node, is_stopping).expect("valid commands"), stopping)
 }
 
-/// The client's end of a new connection on which so many bytes may be under way.
+/// The client's end of a new connection on which the given number of bytes may be under way.
 fn connect(port: &Port, bytes: usize) -> DuplexStream {
     let (ours, theirs) = tokio::io::duplex(bytes);
     assert!(port.open(theirs, "memory:1".to_owned()).is_ok());
@@ -186,7 +186,7 @@ async fn connections_end_when_the_port_stops_and_not_before() {
     assert_eq!((rest(&mut idle).await, rest(&mut busy).await), (String::new(), String::new()));
 }
 
-/// Sends so many bytes of commands and reads nothing before all are sent; whether the connection took and answered them.
+/// Sends the given number of bytes of commands and reads nothing before all are sent; whether the connection took and answered them.
 async fn sends_all_first(port: &Port, bytes: usize) -> bool {
     let mut stream = connect(port, 1024);
     let echo = format!("*2\r\n$4\r\nECHO\r\n$10000\r\n{}\r\n", "e".repeat(10_000));

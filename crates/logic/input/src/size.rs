@@ -7,7 +7,7 @@ use parse_size::{Config, Error};
 use crate::{Problem, number};
 
 const FORM: Problem = "must be a size, such as 268435456, 256MiB or 1.5GB";
-/// A `u64` holds every number with so many digits.
+/// A `u64` holds every number with this many digits.
 const DIGITS_MAX: usize = 19;
 
 /// Reads a number of bytes.

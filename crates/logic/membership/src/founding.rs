@@ -130,7 +130,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// A node without a cluster that expects so many nodes, itself included. `promised` is the promise on its
+    /// A node without a cluster that waits for `expected` nodes, itself included. `promised` is the promise on its
     /// disk.
     #[must_use]
     pub fn new(node: NodeId, incarnation: u64, expected: u32, promised: Option<Attempt>) -> Self {

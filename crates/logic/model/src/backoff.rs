@@ -25,7 +25,7 @@ impl Backoff {
         self.delay.min(self.max)
     }
 
-    /// The first delay after so many doublings, for a caller that counts the failures itself.
+    /// The first delay after the given number of doublings, for a caller that counts the failures itself.
     #[must_use]
     pub fn delay_after(&self, doublings: u32) -> Duration {
         self.first.saturating_mul(2_u32.saturating_pow(doublings)).min(self.max)

@@ -86,7 +86,7 @@ impl Pattern {
         Ok(Self { elements: elements.len(), behind, stars, places: vec![0; words] })
     }
 
-    /// The most memory of a pattern with so many bytes.
+    /// The most memory of a pattern of `length` bytes.
     #[must_use]
     pub fn bytes_for(length: usize) -> usize {
         (length / BITS + 1) * (BYTES + 2) * size_of::<u64>()

@@ -13,7 +13,7 @@ use slipring_model::{Position, Slot};
 
 /// The number of parts of a range that is divided.
 const PARTS: u16 = 4;
-/// A difference that still changes after so many looks is compared in any case.
+/// A difference that still changes after this many looks is compared in any case.
 const LOOKS_MAX: u8 = 3;
 
 /// The sum of some records, or the difference of two such sums. All numbers wrap.
@@ -169,7 +169,7 @@ mod tests {
         xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes())
     }
 
-    /// So many records in the first sixteen slots.
+    /// `count` records in the first sixteen slots.
     fn filled(count: u64) -> Records {
         (0..count).map(|number| (Position(scattered(number) >> 10), number)).collect()
     }

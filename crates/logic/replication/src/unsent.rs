@@ -35,7 +35,7 @@ struct Lost {
 }
 
 impl Unsent {
-    /// Creates a list with room for so many bytes.
+    /// Creates a list with room for `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }

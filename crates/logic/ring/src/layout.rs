@@ -83,7 +83,7 @@ use services::Services;
 use stops::ReservedStop;
 use table::Table;
 
-/// The beginning of an id can name a member from this length on. Status tables show so many digits.
+/// The beginning of an id can name a member from this length on. Status tables show this many digits.
 const SHORT_ID_DIGITS: usize = 8;
 
 /// A bucket.

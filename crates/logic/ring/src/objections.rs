@@ -240,7 +240,7 @@ mod tests {
         }
     }
 
-    /// A cluster of so many nodes; nothing moves.
+    /// A cluster of the given number of nodes; nothing moves.
     fn layout(nodes: u8) -> Layout {
         let mut layout = Layout::found(ClusterId::default(), 4, (node(1), entry(1)));
         for number in 2..=nodes {

@@ -37,7 +37,7 @@ fn subsets(nodes: usize, size: usize) -> Vec<Vec<NodeId>> {
         .collect()
 }
 
-/// The fewest moves to any balanced table with so many copies of each partition.
+/// The fewest moves to any balanced table with the given number of copies of each partition.
 fn fewest_moves(
     (partitions, nodes, copies): (usize, usize, usize),
     before: &Placement,

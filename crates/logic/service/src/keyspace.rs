@@ -56,11 +56,11 @@ use crate::{Cell, Context, KeyEvent, Kind, is_queue};
 const ENTRY_BYTES: usize = 64;
 /// The most memory of all headers that were used, and of all events.
 const HELD_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// The time is checked once in so many steps.
+/// The number of steps between two checks of the time.
 const STEPS_PER_CHECK: u64 = 32;
-/// A later command of a shard's batch makes so many steps before its first check. A failed check takes back the commands before it too.
+/// A later command of a shard's batch makes this many steps before its first check. A failed check takes back the commands before it too.
 const UNCHECKED_STEPS: u64 = 256;
-/// A batch ends after the command with which its transaction has changed or loaded so many bytes.
+/// A batch ends after the command with which its transaction has changed or loaded this many bytes.
 const BATCH_CHANGED_BYTES: usize = 1024 * 1024;
 const BATCH_HELD_BYTES: usize = 4 * 1024 * 1024;
 

@@ -23,7 +23,7 @@ pub struct Query {
     pub from: Option<Bytes>,
     /// The page begins after this cursor.
     pub after: Option<Cursor>,
-    /// So many further cells are left out at its beginning.
+    /// The number of further cells that are left out at its beginning.
     pub skip: usize,
     /// The subkey of the cell that is ranked.
     pub ranked: Option<Bytes>,

@@ -109,7 +109,7 @@ impl<const N: usize> Packed<N> {
 pub struct Packer<const N: usize>(Vec<u8>);
 
 impl<const N: usize> Packer<N> {
-    /// An empty buffer with room for so many usual rows: a key, and perhaps a short value.
+    /// An empty buffer with room for the given number of usual rows: a key, and perhaps a short value.
     #[must_use]
     pub fn with_room_for(rows: usize) -> Self {
         Self(Vec::with_capacity(rows * if N == 1 { 48 } else { 192 }))

@@ -13,7 +13,7 @@ use slipring_tasks::BLOCKED_MAX;
 const BYTES_TO_SPARE: u64 = 1 << 30;
 const SPARING: [(&str, &str); 3] =
     [("MIMALLOC_PAGE_FULL_RETAIN", "0"), ("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")];
-/// One thread may wait for the disk for so many further bytes. The allocator keeps pages for each thread.
+/// The further bytes of memory that allow one more thread to wait for the disk. The allocator keeps pages for each thread.
 const THREAD_BYTES: u64 = 3 << 20;
 
 /// With little memory, makes the allocator spare it. Call this before anything is read.

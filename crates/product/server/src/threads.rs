@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A node is idle while its workers run for less than this between two looks.
 const IDLE_WORK: Duration = Duration::from_millis(2);
-/// The spare thread rests again after so many intervals without a stuck worker.
+/// The spare thread rests again after this many intervals without a stuck worker.
 const CALM_INTERVALS: u32 = 50;
 /// The time in which other threads must take the tasks of a thread that wants to rest.
 const HAND_OVER: Duration = Duration::from_millis(5);
@@ -54,7 +54,7 @@ enum State {
 }
 
 impl Threads {
-    /// Starts so many workers. With 0, one processor is left for the kernel and for the threads of the disk.
+    /// Starts the given number of workers. With 0, one processor is left for the kernel and for the threads of the disk.
     pub(crate) fn start(workers: usize) -> std::io::Result<Self> {
         let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let workers = if workers > 0 { workers } else { (processors - 1).max(1) };

@@ -8,9 +8,9 @@ use crate::record::{Action, Event, Info, Journal};
 use crate::request::Answer;
 use crate::tables::{Done, EVENTS, JOURNAL, Tables};
 
-/// Beyond so many waiting events the oldest one is dropped, so an outage of the audit log neither stops writes nor fills the disk.
+/// Beyond this many waiting events the oldest one is dropped, so an outage of the audit log neither stops writes nor fills the disk.
 pub(crate) const EVENTS_MAX: u64 = if cfg!(test) { 100 } else { 250_000 };
-/// One request removes at most so many events.
+/// The most events that one request removes.
 const STEP_RECORDS: u32 = 1024;
 
 pub(crate) fn open(tables: &mut Tables<'_>, reader: u64) -> Done<Answer> {

@@ -35,14 +35,14 @@ pub struct LifecycleRule {
     pub below_bytes: Option<u64>,
     /// When a blob is deleted.
     pub expiry: Option<Expiry>,
-    /// An upload in parts is aborted so many days after its beginning.
+    /// An upload in parts is aborted this many days after its beginning.
     pub upload_days: Option<u32>,
 }
 
 /// When a blob expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
-    /// So many days after its write.
+    /// This many days after its write.
     AfterDays(u32),
     /// At this Unix millisecond, whatever its age.
     AtMs(u64),

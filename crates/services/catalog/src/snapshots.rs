@@ -14,7 +14,7 @@ use crate::tables::{Done, NAMES, PRESERVED, SNAPSHOTS, Tables};
 
 /// The most snapshots of one bucket. Each adds a record to the first change of a name.
 pub const SNAPSHOTS_MAX: usize = 16;
-/// One request releases about so many preserved entries and streams.
+/// The approximate number of preserved entries and streams that one request releases.
 const STEP_RECORDS: u32 = 128;
 
 pub(crate) fn begin(tables: &mut Tables<'_>, id: Id, for_ms: u64) -> Done<Answer> {

@@ -5,9 +5,9 @@ use crate::request::Answer;
 use crate::tables::{Done, EXTENTS, PARTS, STREAMS, TOTALS, TRASH, Tables};
 use crate::{extents, pins};
 
-/// One request removes about so many records.
+/// The approximate number of records that one request removes.
 const STEP_RECORDS: u32 = 128;
-/// One poll shows so many open streams.
+/// The most open streams that one poll shows.
 const STREAMS_SHOWN: u32 = 1024;
 
 /// `id` must be the id of one of the items, so that each entry has a key of its own.

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// A field touches at most so many bytes.
+/// The most bytes that a field touches.
 pub(crate) const FIELD_BYTES_MAX: usize = 9;
 
 /// A place for a number in a value.

@@ -119,7 +119,7 @@ pub enum Answer {
     Outdated,
     /// There is no such log.
     NoLog,
-    /// The log has only so many entries.
+    /// The log has only this many entries.
     TooShort(u64),
     /// The log before the append.
     Appended(Head),

@@ -86,7 +86,7 @@ pub enum Effect<V> {
 pub enum Wait {
     /// The answers take a few round trips at most.
     ForAnswers,
-    /// So many rounds have failed. Wait for a random time that grows with them, so that one rival gets through.
+    /// This many rounds have failed. Wait for a random time that grows with them, so that one rival gets through.
     BackOff(u32),
 }
 

@@ -29,7 +29,7 @@ impl<'a> Buffer<'a> {
         Ok(())
     }
 
-    /// Makes sure that at least so many bytes are counted.
+    /// Makes sure that at least the given number of bytes are counted.
     #[inline]
     pub(crate) fn hold_up_to(&mut self, bytes: usize) -> Outcome<()> {
         match bytes.saturating_sub(self.held_bytes) {

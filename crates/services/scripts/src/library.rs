@@ -29,7 +29,7 @@ impl Library {
         Self::load_within(code, MEMORY_BYTES_MAX)
     }
 
-    /// As [`Library::load`], with so many bytes of memory for the top level.
+    /// As [`Library::load`], with `granted_bytes` bytes of memory for the top level.
     pub fn load_within(code: Bytes, granted_bytes: usize) -> Result<Self, String> {
         compiler::check_length(&code).map_err(|text| format!("ERR Error compiling function: {text}"))?;
         let name = header::library_name(&code)?;

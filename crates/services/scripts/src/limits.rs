@@ -2,7 +2,7 @@
 
 /// The memory of one run: the Lua state with its garbage, and the buffers of library functions.
 pub const MEMORY_BYTES_MAX: usize = 128 << 20;
-/// Compiled code takes about so many times the bytes of its source.
+/// Compiled code takes about this many times the bytes of its source.
 pub const COMPILED_GROWTH: usize = 4;
 /// The length of a script, of a library, and of a chunk for `loadstring`.
 pub const SOURCE_BYTES_MAX: usize = 4 << 20;

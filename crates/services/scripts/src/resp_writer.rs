@@ -134,7 +134,7 @@ impl<'a> Writer<'a> {
         self.write(0, |sink| sink.integer(number))
     }
 
-    /// Writes an element with so many bytes of content, within the limits of the run.
+    /// Writes an element whose content has the size `bytes`, within the limits of the run.
     fn write(&mut self, bytes: usize, write: impl FnOnce(&mut Sink<'a>)) -> Outcome<()> {
         self.check_length(bytes)?;
         if self.sink.out.len() + Sink::bulk_bytes(bytes) > self.sink.out.capacity() {

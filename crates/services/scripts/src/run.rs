@@ -19,7 +19,7 @@ const HOOK_STEPS: u32 = 64;
 /// If a script may have a value of this size, a single instruction can take milliseconds.
 const HUGE_BYTES: usize = 8 << 20;
 const HOOK_STEPS_HUGE: u32 = 4;
-/// A run asks for so many times the memory that it uses, because a table or a string can double in one instruction.
+/// A run asks for this many times the memory that it uses, because a table or a string can double in one instruction.
 const GRANT_GROWTH: usize = 4;
 
 scoped_thread_local!(static mut HOST: for<'h> &'h mut (dyn Host + 'h));

@@ -20,7 +20,7 @@ use crate::pages::Pages;
 use crate::table::Table;
 use crate::tree::Tree;
 
-/// One command removes at most so many expired fields.
+/// The most expired fields that one command removes.
 const PURGE_FIELDS_MAX: usize = 256;
 
 pub(crate) struct Hash<'k> {
@@ -89,7 +89,7 @@ impl<'k> Hash<'k> {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Field>, Error> {
-        /// A copy of so many bytes takes longer than the steps between two checks of the time.
+        /// A copy of this many bytes takes longer than the steps between two checks of the time.
         const LARGE_BYTES: usize = 64 * 1024;
         let field = self.find(name)?;
         // A command can name one field thousands of times, and copy it each time.

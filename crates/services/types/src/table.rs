@@ -12,8 +12,9 @@ use crate::node::Entry;
 use crate::pages::Pages;
 use crate::tree::{Cursor, Tree, Visit};
 
-/// A small collection has at most so many members, each of so many bytes.
+/// The most members of a small collection.
 pub(crate) const SMALL_COUNT_MAX: usize = 128;
+/// The most bytes of each member of a small collection.
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 const HASH_BYTES: usize = 4;
 

@@ -17,7 +17,7 @@ use super::disks::Fault;
 use super::storm::ROTTEN;
 use crate::violation::Violation;
 
-/// The loss of so many shards costs a node its reputation.
+/// The loss of this many shards costs a node its reputation.
 const SWAPPED_BLOBS: usize = 50;
 const READER: usize = 1;
 

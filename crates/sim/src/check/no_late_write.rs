@@ -9,7 +9,7 @@ use crate::violation::Violation;
 
 /// The time limit of requests in simulated nodes.
 pub(crate) const REQUEST_TIMEOUT_MS: u64 = 1_000;
-/// Each page of a clearing has so many request timeouts.
+/// Each page of a clearing has this many request timeouts.
 const CLEARING_TIMEOUTS: u64 = 4;
 
 /// Checks a history.

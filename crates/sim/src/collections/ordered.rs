@@ -21,7 +21,7 @@ const APPEND: &str = "local place = redis.call('RPUSH', 'log', ARGV[1]) redis.ca
 const READ_ALL: &str = "local all = {} for _, key in ipairs({'log', 'done', 'queue'}) do all[#all + 1] = table.concat(redis.call('LRANGE', \
                         key, 0, -1), ' ') end local values = {} for _, entry in ipairs(redis.call('XRANGE', 'events', '-', '+')) do \
                         values[#values + 1] = entry[2][2] end all[4] = table.concat(values, ' ') return all";
-/// A blocked client must have its reply after so many tenths of a second in which its host runs. That is enough for one more attempt.
+/// A blocked client must have its reply after this many tenths of a second in which its host runs. That is enough for one more attempt.
 const WAKING_TICKS: usize = 45;
 
 /// Sends some commands as one client.
@@ -85,7 +85,7 @@ pub(super) fn last_reads() -> Vec<Vec<String>> {
     vec![["EVAL_RO", READ_ALL, "0"].map(str::to_owned).into()]
 }
 
-/// A command at its place in a sequence: after so many elements, and whether it has added the last of them.
+/// A command at its place in a sequence: the number of elements before that place, and whether it has added the last of them.
 type Placed<'h> = (&'h Exchange, usize, bool);
 
 pub(super) fn check(history: &[Exchange]) -> Result<(), Violation> {

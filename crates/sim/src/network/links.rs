@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{Delivery, Network, State};
 
-/// A packet that has waited for so long is lost, in milliseconds.
+/// The milliseconds of waiting after which a packet is lost.
 const LOST_AFTER_MS: u64 = 10_000;
 
 /// The links that a process accepts. They end with it.

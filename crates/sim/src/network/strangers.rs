@@ -18,7 +18,7 @@ use crate::journal::Journal;
 
 /// How many of a host's latest requests strangers know.
 const OVERHEARD_MAX: usize = 32;
-/// In so many of a hundred steps a stranger sends messages.
+/// The percentage of steps in which a stranger sends messages.
 const TALKATIVE: u8 = 30;
 /// How many requests a stranger answers at once.
 const ANSWERS_AT_ONCE: usize = 8;

@@ -55,7 +55,7 @@ impl Network {
         }
     }
 
-    /// Makes one way slower by so many milliseconds.
+    /// Makes one way slower by `by_ms` milliseconds.
     pub(crate) fn slow(&self, from: usize, to: usize, by_ms: u64) {
         self.state.lock().ways.slow_ms.insert((from, to), by_ms);
     }
@@ -66,12 +66,12 @@ impl Network {
         self.journal.count("narrow networks", 1);
     }
 
-    /// Loses so many in a hundred packets of one way.
+    /// Loses the given percentage of the packets of one way.
     pub(crate) fn lose(&self, from: usize, to: usize, percent: u8) {
         self.state.lock().ways.lost.insert((from, to), percent);
     }
 
-    /// Delivers so many in a hundred frames of one way twice.
+    /// Delivers the given percentage of the frames of one way twice.
     pub(crate) fn double(&self, from: usize, to: usize, percent: u8) {
         self.state.lock().ways.doubled.insert((from, to), percent);
     }

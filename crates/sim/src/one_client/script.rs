@@ -10,11 +10,11 @@ use crate::journal::EPOCH_MS;
 /// The keys that are in use at the same time.
 const KEYS: usize = 24;
 const PIPELINE_MAX: usize = 6;
-/// A key is replaced after so many commands with an unknown outcome, because each one multiplies its possible states.
+/// A key is replaced after this many commands with an unknown outcome, because each one multiplies its possible states.
 const UNKNOWN_MAX: usize = 3;
-/// On average, a key is replaced after so many commands.
+/// On average, a key is replaced after this many commands.
 const COMMANDS_PER_KEY: u32 = 50;
-/// On average, one of so many turns clears the bucket.
+/// On average, one turn in this many clears the bucket.
 const TURNS_PER_FLUSH: u32 = 300;
 
 // In these commands, `$k` is the key, `$j` another key, `$m` a member, `$n` a number, and `$t` a text. `$long` is a TTL that outlasts

@@ -4,9 +4,9 @@ use fastrand::Rng;
 
 use super::{Fault, Plan};
 
-/// Of so many seeds one has a host that sleeps for hours.
+/// One seed in this many has a host that sleeps for hours.
 const SEEDS_PER_SLEEP: u64 = 150;
-/// Of so many seeds one has clients that send pipelines.
+/// One seed in this many has clients that send pipelines.
 const SEEDS_PER_PIPELINES: u8 = 3;
 
 /// The run that faults are drawn for.

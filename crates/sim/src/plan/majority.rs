@@ -3,7 +3,7 @@
 use super::draw::Draw;
 use super::{Fault, Plan};
 
-/// Of so many seeds one may lose the majority.
+/// One seed in this many may lose the majority.
 const SEEDS_PER_LOSS: u64 = 10;
 /// The most copies a bucket may have.
 const COPIES_MAX: usize = 7;

@@ -3,7 +3,7 @@
 use super::draw::Draw;
 use super::{Fault, Plan};
 
-/// Of so many seeds one has a wrong clock.
+/// One seed in this many has a wrong clock.
 const SEEDS_PER_SKEW: u64 = 4;
 
 /// One outage after another, until the storm ends.

@@ -3,7 +3,7 @@
 use super::draw::Draw;
 use super::{Fault, Plan};
 
-/// Of so many seeds one has hosts that are relocated.
+/// One seed in this many has hosts that are relocated.
 const SEEDS_PER_RELOCATION: u64 = 5;
 
 /// Doubles frames on some ways, in one of three seeds.

@@ -79,7 +79,7 @@ impl Clients {
             0..4 => vec![vec!["SET", key, value], vec!["SET", next, second]],
             4 => vec![vec!["DEL", key]],
             5 => vec![vec!["GET", key]],
-            // The port would run so many commands on one key as a transaction, if all replicas were up.
+            // The port would run this many commands on one key as a transaction, if all replicas were up.
             6 => vec![
                 vec!["SET", key, value],
                 vec!["SET", key, second],

@@ -48,7 +48,8 @@ impl Shares {
     }
 }
 
-/// Grows so many buckets on so many hosts in three zones. Then the clients of each host read and write random keys.
+/// Grows the given number of buckets on the given number of hosts in three zones. Then the clients of each host read and write random
+/// keys.
 ///
 /// # Errors
 /// The story of a run that has failed.

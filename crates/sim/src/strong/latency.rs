@@ -25,10 +25,10 @@ const SEEDS: Range<u64> = 0..8;
 const SETTLING_MS: u64 = 5_000;
 /// The timeout of a client's task. A stopped leader stays down for as long.
 pub(super) const TIMEOUT_MS: u64 = 20_000;
-/// A client writes for so long, and the leader stops near the start of that time.
+/// A client writes for this long, and the leader stops near the start of that time.
 const WRITING_MS: u64 = 4_000;
 const ZONE_ROUND_TRIP_MS: u64 = 20;
-/// The ticks of the simulation may add so much to a round trip.
+/// The most that the ticks of the simulation add to a round trip.
 const ROUND_TRIP_SLACK_MS: u64 = 2 * TICK_MS;
 const ZONE_SYNC_MS: u64 = 10;
 const CLIENTS: u64 = 20;

@@ -29,7 +29,7 @@ fn ask(world: &mut World, host: usize, line: String) -> Result<Option<Vec<String
 
 fn lose_entries(world: &mut World, bug: Option<Bug>) -> Result<(), Violation> {
     let leader = (0..HOSTS).find(|host| !is_follower(world, *host)).expect("a host leads");
-    // So many members need pages.
+    // A set with this many members needs pages.
     let members: Vec<String> = (0..2_000).map(|number| format!("member-{number}")).collect();
     ask(world, leader, format!("SADD set {}", members.join(" ")))?.expect("the cluster is whole");
     ask(world, leader, "GET key".to_owned())?.expect("the leader gets a lease");

@@ -3,7 +3,7 @@
 use slipring_model::Bug;
 use slipring_sim::internals::wrong_clocks::run;
 
-/// So many seeds combine each error of a clock with each kind of restart.
+/// The number of seeds, which together combine each error of a clock with each kind of restart.
 const SEEDS: u64 = 28;
 
 #[test]

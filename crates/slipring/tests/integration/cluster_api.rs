@@ -400,7 +400,7 @@ impl Worker {
     }
 }
 
-/// Takes events until the workers hold so many copies, and each of `count` partitions has exactly one primary.
+/// Takes events until the workers hold the given number of copies, and each of `count` partitions has exactly one primary.
 async fn share(workers: &mut [Worker], count: usize, copies: usize) {
     let sharing = async {
         loop {

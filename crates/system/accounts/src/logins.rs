@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::gates::Gates;
 use crate::passwords::Password;
 
-/// One of so many processors tests passwords.
+/// One processor in this many tests passwords.
 const PROCESSORS_SHARE: usize = 4;
 /// The longest wait for a test.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -17,7 +17,7 @@ use slipring_model::Moment;
 use slipring_model::limits::{BATCH_REQUESTS_MAX, REQUESTS_UNSLOWED_MAX};
 use tokio::sync::oneshot;
 
-/// Pipelines start up to so many waiting requests. The rest of [`REQUESTS_UNSLOWED_MAX`] is for single requests.
+/// Pipelines start up to this many waiting requests. The rest of [`REQUESTS_UNSLOWED_MAX`] is for single requests.
 const ADMITTED_MAX: usize = REQUESTS_UNSLOWED_MAX / 4 * 3;
 
 /// The waiting requests, and the queue of pipelines.

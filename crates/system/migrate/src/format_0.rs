@@ -32,7 +32,7 @@ const HINT_HEAD_BYTES: usize = 36;
 /// Takes the place of a record with a wrong checksum. It is no cell, so the node finds the damage and heals it from its peers.
 const DAMAGED: &[u8] = b"damaged";
 
-/// The copy is synced after so many bytes.
+/// The copy is synced after this many bytes.
 const PIECE_BYTES: usize = 4 * 1024 * 1024;
 /// The room for the engine's log beside the records, at most; and the room that the node needs to start.
 const LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;

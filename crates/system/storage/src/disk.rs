@@ -195,12 +195,12 @@ impl DiskEngine {
         mark.save_torn_tails()
     }
 
-    /// Keeps so many bytes of the disk free; 0 for a twentieth of the disk, within 16 MiB and 2 GiB.
+    /// Keeps the given number of bytes of the disk free; 0 for a twentieth of the disk, within 16 MiB and 2 GiB.
     pub fn set_reserve(&self, bytes: u64) {
         self.health.space.set_reserve(bytes);
     }
 
-    /// Limits the memory for copies of hot records to so many bytes.
+    /// Limits the memory for copies of hot records to the given number of bytes.
     pub fn set_cache(&self, bytes: u64) {
         self.cache.set_limit(bytes);
     }

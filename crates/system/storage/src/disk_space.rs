@@ -57,7 +57,7 @@ impl DiskSpace {
         space
     }
 
-    /// Keeps so many bytes free; 0 for the default.
+    /// Keeps the given number of bytes free; 0 for the default.
     pub(crate) fn set_reserve(&self, bytes: u64) {
         self.set.store(bytes, Ordering::Relaxed);
         self.measure();
@@ -68,12 +68,12 @@ impl DiskSpace {
         Some(self.total.load(Ordering::Relaxed)).filter(|total| *total > 0).map(share_of)
     }
 
-    /// Keeps so many bytes free for the store, even if the reserve is smaller.
+    /// Keeps the given number of bytes free for the store, even if the reserve is smaller.
     pub(crate) fn set_needed(&self, bytes: u64) {
         self.needed.store(bytes, Ordering::Relaxed);
     }
 
-    /// Counts up to so many bytes that the disk loses as free, until [`Self::take_back`].
+    /// Counts up to the given number of bytes that the disk loses as free, until [`Self::take_back`].
     pub(crate) fn lend(&self, bytes: u64) {
         self.lent.store(bytes, Ordering::Relaxed);
     }
@@ -114,7 +114,7 @@ impl DiskSpace {
         self.free() < with_margin(self.kept(0))
     }
 
-    /// Runs a write of so many bytes. They count from now on, or all writes that wait together would get the same room.
+    /// Runs a write of the given number of bytes. They count from now on, or all writes that wait together would get the same room.
     pub(crate) fn spend<R>(&self, bytes: u64, write: impl FnOnce() -> R) -> R {
         self.waiting.fetch_add(bytes, Ordering::Relaxed);
         let written = write();
@@ -129,14 +129,14 @@ impl DiskSpace {
         }
     }
 
-    /// Which writes are accepted if they add so many bytes.
+    /// Which writes are accepted if they add `growth` bytes.
     pub(crate) fn room(&self, growth: u64) -> Room {
         let kept = self.kept(growth);
         let enough = if self.is_scarce.load(Ordering::Relaxed) { with_margin(kept) } else { kept };
         judge(self.free().saturating_sub(growth), enough, self.reserve() / 2)
     }
 
-    /// Whether all writes are accepted if they add so many bytes.
+    /// Whether all writes are accepted if they add `growth` bytes.
     pub(crate) fn has_room(&self, growth: u64) -> bool {
         self.room(growth) == Room::Ample
     }
@@ -176,7 +176,7 @@ impl DiskSpace {
     }
 }
 
-/// The default reserve for a disk of so many bytes.
+/// The default reserve for a disk of `total` bytes.
 fn share_of(total: u64) -> u64 {
     (total / RESERVE_SHARE).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX).min(total / RESERVE_SHARE_MAX)
 }

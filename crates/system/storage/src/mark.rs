@@ -163,7 +163,7 @@ impl Mark {
         self.mount != 0 && self.newest.mount == self.mount
     }
 
-    /// Acts as if the file system had been mounted so often since the last entry.
+    /// Acts as if the file system had been mounted `count` times since the last entry.
     #[cfg(test)]
     pub(crate) fn pass_mounts(&mut self, count: u64) {
         self.mount = self.newest.mount.wrapping_add(count);

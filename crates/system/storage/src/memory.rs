@@ -29,11 +29,11 @@ use shard::Shard;
 const RECORD_BYTES: u64 = 72;
 /// An engine with fewer bytes stays in the processor's cache, so it needs no prefetch.
 const CACHED_BYTES: u64 = 4 * 1024 * 1024;
-/// A batch of up to so many writes needs no allocation.
+/// A batch of up to this many writes needs no allocation.
 pub(crate) const USUAL_WRITES: usize = 32;
 /// The writes whose places are prefetched together.
 const PREFETCH_WRITES: usize = 16;
-/// A buffer of the disk engine has one shard in each bucket for so much memory of the process.
+/// The bytes of the process's memory for each shard that a buffer of the disk engine has in a bucket.
 const MEMORY_BYTES_PER_SHARD: u64 = 1024 * 1024;
 /// The allocator rounds sizes up, by at most the size divided by this.
 const ROUNDING_SHARE: u64 = 8;
@@ -52,7 +52,7 @@ pub struct MemoryEngine {
     /// The limit in bytes; 0 for none.
     limit: AtomicU64,
     growth: Growth,
-    /// The number of shards is halved so many times.
+    /// How many times the number of shards is halved.
     halvings: u32,
 }
 
@@ -69,7 +69,7 @@ impl MemoryEngine {
         Self::default()
     }
 
-    /// An empty engine for a process with so much memory. No limit counts the shards, so a small process gets fewer of them.
+    /// An empty engine for a process with `memory` bytes. No limit counts the shards, so a small process gets fewer of them.
     pub(crate) fn for_memory(memory: Option<u64>) -> Self {
         let shards = (memory.unwrap_or(u64::MAX) / MEMORY_BYTES_PER_SHARD).max(GROUP_SHARDS as u64);
         Self { halvings: u32::from(SHARD_BITS).saturating_sub(shards.ilog2()), ..Self::default() }
@@ -80,7 +80,7 @@ impl MemoryEngine {
         Self { growth: Growth::Doubling, ..self }
     }
 
-    /// Refuses writes that would grow the store beyond so many bytes; 0 for no limit.
+    /// Refuses writes that would grow the store beyond the given number of bytes; 0 for no limit.
     pub fn set_limit(&self, bytes: u64) {
         self.limit.store(bytes, Ordering::Relaxed);
     }

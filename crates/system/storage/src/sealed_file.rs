@@ -77,7 +77,7 @@ fn split(bytes: &mut [u8]) -> &mut [[u8; SECTOR_BYTES as usize]] {
     bytes.as_chunks_mut().0
 }
 
-/// The sectors that contain so many bytes from an offset on.
+/// The sectors that contain `length` bytes from an offset on.
 fn around(offset: u64, length: usize) -> Range<u64> {
     offset / SECTOR_BYTES * SECTOR_BYTES..(offset + length as u64).next_multiple_of(SECTOR_BYTES)
 }

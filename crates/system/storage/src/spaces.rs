@@ -25,7 +25,7 @@ use merge::MergedScan;
 const SPACE_BITS: u32 = 3 << 28;
 /// The first protocol version whose releases find records in all spaces.
 const SPACES_PROTOCOL: u8 = 14;
-/// The opening of a bucket looks for cells among so many keys. A bucket of queues has far fewer.
+/// The opening of a bucket looks for cells among this many keys. A bucket of queues has far fewer.
 const SKIMMED_KEYS_MAX: usize = 1024;
 
 type Visitor<'v> = &'v mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool;

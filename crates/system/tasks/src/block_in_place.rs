@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Work on so many bytes takes about 5 ms: they are copied, and perhaps written to a disk.
+/// Work on this many bytes takes about 5 ms: they are copied, and perhaps written to a disk.
 pub const LARGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// With so many threads blocked, the node refuses requests that would block another one. The runtime has 512 such threads, and
+/// With this many threads blocked, the node refuses requests that would block another one. The runtime has 512 such threads, and
 /// without a free one it runs no task at all.
 pub const BLOCKED_MAX: usize = 384;
 
@@ -31,7 +31,7 @@ static AT_DISK: AtomicUsize = AtomicUsize::new(0);
 
 /// An access to a disk is slow if it takes longer than this. To pass on the tasks of a thread takes about a tenth.
 const SLOW_ACCESS: Duration = Duration::from_micros(250);
-/// A slow access counts as much as so many fast ones.
+/// A slow access counts as much as this many fast ones.
 const SLOW_WEIGHT: u8 = 4;
 /// From this score on, a disk is slow. A single slow access does not reach it, because the system may have paused the thread.
 const SLOW_SCORE: u8 = 3 * SLOW_WEIGHT;

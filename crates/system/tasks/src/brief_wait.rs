@@ -9,7 +9,7 @@ use crate::block_in_place::keep_tasks;
 
 /// The longest average wait for which the other tasks of a worker are held up, in microseconds.
 const BRIEF_MICROS: u64 = 500;
-/// The average covers about so many waits.
+/// The average covers about this many waits.
 const WAITS_AVERAGED: u64 = 16;
 
 static HAS_SPARE_WORKER: AtomicBool = AtomicBool::new(false);

@@ -3,7 +3,7 @@
 //! Under load, this makes batches. A task that is alone would only lose time, and could wake another thread. So after a few
 //! attempts without company, it tries only rarely.
 
-/// After so many attempts in a row without company, the attempts pause.
+/// After this many attempts in a row without company, the attempts pause.
 const LONELY_MAX: u8 = 4;
 /// The number of attempts that a pause leaves out.
 const PAUSE: u8 = 32;

@@ -8,8 +8,10 @@ use crate::{block_in_place, is_crowded};
 
 /// The time that a thread waits for a lock before it passes on its other tasks.
 const SHORT_WAIT: Duration = Duration::from_millis(1);
-/// A request waits for a lock so many times this long. Only a disk that hangs, or a service that does not return, holds one for
-/// all of them. A pause of the whole process costs a single wait.
+/// The number of times that a request waits for a lock, and the length of each wait.
+///
+/// Only a disk that hangs, or a service that does not return, holds a lock through all the waits.
+/// A pause of the whole process costs a single wait.
 const LONG_WAITS: (u32, Duration) = (8, Duration::from_millis(250));
 
 /// Locks a mutex. If that takes long, other threads run this thread's tasks until then.

@@ -25,7 +25,7 @@ pub(crate) const PIECE_BYTES: usize = 128 * 1024;
 const SHARED_FRAME_BYTES_MAX: usize = 12 * 1024 * 1024;
 /// The most urgent messages that wait for one peer.
 const URGENT_MESSAGES_MAX: usize = 16 * limits::SHARDS_MAX;
-/// A full queue still takes so many messages of this size. A write with a dropped acknowledgement would
+/// A full queue still takes this many messages of up to [`RESERVE_MESSAGE_BYTES`]. A write with a dropped acknowledgement would
 /// wait for its timeout.
 const RESERVE_MESSAGES: usize = 2048;
 const RESERVE_MESSAGE_BYTES: usize = 1024;
@@ -33,7 +33,7 @@ const RESERVE_MESSAGE_BYTES: usize = 1024;
 const SMALL_SHARE: usize = 4;
 /// No message counts for more. Otherwise the largest value would fill the queue alone, and writes of other keys would be rejected.
 const COUNTED_BYTES_MAX: usize = limits::PEER_QUEUE_BYTES_MAX / 2;
-/// With so many messages held behind a large one, no more overtake it. This bounds the search.
+/// Once this many messages are held behind a large one, no more overtake it. This bounds the search.
 const HELD_MESSAGES_MAX: usize = 1024;
 
 /// A connection with a peer.

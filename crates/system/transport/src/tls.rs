@@ -55,7 +55,7 @@ pub struct Settings {
     pub redial: (Duration, Duration),
     /// The most connections to the peer port. At most half of them may come from nodes that are not members.
     pub connections_max: usize,
-    /// With so many bytes in the queue to a peer, further messages are refused.
+    /// The bytes in the queue to a peer from which further messages are refused.
     pub queue_bytes_max: usize,
 }
 

@@ -10,9 +10,9 @@ use crate::error::Error;
 use crate::follow::LogFollower;
 use crate::manifest::Log;
 
-/// A shard counts as slowed for so long after its backlog was large, because each commit relieves it for a moment.
+/// The time for which a shard counts as slowed after its backlog was large, because each commit relieves it for a moment.
 const SLOWED_TIME: Duration = Duration::from_secs(20);
-/// A shard that has failed is left out for so many times the duration of its attempt, so that the other shards keep up.
+/// A shard that has failed is left out for this many times the duration of its attempt, so that the other shards keep up.
 const FAILURE_DELAY_FACTOR: u32 = 10;
 
 pub(super) struct ArchivedShard {

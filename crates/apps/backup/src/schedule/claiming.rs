@@ -18,7 +18,7 @@ use crate::watchdog::Watchdog;
 
 /// The time between two looks at the claim.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A node waits at most so long for the layout of a majority.
+/// The longest that a node waits for the layout of a majority.
 const CONFIRM_TIME: Duration = Duration::from_secs(30);
 
 /// The schedule whose target belongs to another copy of the cluster.

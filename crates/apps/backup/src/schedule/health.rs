@@ -13,7 +13,7 @@ use crate::error::time;
 
 /// The archive is late if it ends more milliseconds ago. A healthy one ends at most about twelve seconds ago.
 const LAG_MS_MAX: u64 = 30_000;
-/// A backup is overdue after two intervals and so many milliseconds, as for the alert `SlipringBackupOld`.
+/// A backup is overdue after two intervals and this many milliseconds, as for the alert `SlipringBackupOld`.
 const BACKUP_MS: u64 = 3_600_000;
 /// The most buckets that one sentence names.
 const NAMED_MAX: usize = 8;

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::rewind::{self, Unplanned};
 use crate::watchdog::Watchdog;
 
-/// A plan waits for the archiver if its moment is at most so many milliseconds ago.
+/// A plan waits for the archiver if its moment is at most this many milliseconds ago.
 const ARCHIVE_LAG_MS: u64 = 25_000;
 /// The delay after a failure doubles up to this time.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);

@@ -15,11 +15,11 @@ use super::{PATIENCE, ReadKey, open, stall_limit};
 use crate::watchdog::Watchdog;
 use crate::window;
 
-/// After a reading, the last result serves for so many times its duration.
+/// After a reading, the last result serves for this many times its duration.
 const REST_FACTOR: u32 = 5;
 /// A shorter reading needs no rest.
 const QUICK_TIME: Duration = Duration::from_secs(1);
-/// A question waits only so long for a reading if there is an earlier result.
+/// The longest that a question waits for a reading if there is an earlier result.
 const REFRESH_TIME: Duration = Duration::from_secs(3);
 
 pub(super) struct Survey {

@@ -35,7 +35,7 @@ impl List {
         Ok(self.0.run("rpop", []).await?.value())
     }
 
-    /// Takes the first value, and waits for one for so long. A value can be lost if the future is dropped: a [`Queue`](crate::queue::Queue)
+    /// Takes the first value, waiting up to `wait` for one. A value can be lost if the future is dropped: a [`Queue`](crate::queue::Queue)
     /// gives it out again.
     pub async fn wait_front(&self, wait: Duration) -> Result<Option<Bytes>, Error> {
         let began = Instant::now();

@@ -7,9 +7,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use slipring_node::Node;
 
-/// With so many series, values from requests get no further ones.
+/// Once there are this many series, values from requests get no series of their own.
 const DETAILED_SERIES_MAX: usize = 1_000;
-/// With so many series, further limits share the name [`OTHERS`].
+/// Once there are this many series, further limits share the name [`OTHERS`].
 const SERIES_MAX: usize = 5_000;
 const OTHERS: &str = "(others)";
 /// The most letters of a label.

@@ -45,7 +45,7 @@ pub fn limiter_at(node: &Node, bucket: BucketId, count: u64, period: Duration) -
 }
 
 impl RateLimiter {
-    /// The same rate, with at most so many requests at once.
+    /// The same rate, with at most `burst` requests at once.
     #[must_use]
     pub fn burst(self, burst: u64) -> Self {
         Self { burst: Some(burst), ..self }

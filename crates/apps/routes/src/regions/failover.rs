@@ -64,7 +64,7 @@ pub struct Failover<R> {
 }
 
 impl<R> Failover<R> {
-    /// Begins a request that may use so many addresses.
+    /// Begins a request that may use the given number of addresses.
     #[must_use]
     pub fn new(effect: Effect, addresses: usize) -> Self {
         Self { effect, remaining: (0..addresses).collect(), unknown: None }

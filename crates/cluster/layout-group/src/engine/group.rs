@@ -31,7 +31,7 @@ use crate::engine::types::{LogId, Proposal, Runtime, Snapshot, Types, Vote};
 
 /// How long a founder has to become leader of a group of one.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(10);
-/// A member without an answer of a majority, or without a call of a leader, for so long is cut off: several heartbeats, and
+/// A member without an answer of a majority, or without a call of a leader, for this long is cut off: several heartbeats, and
 /// longer than an election.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
 /// Entries kept after a snapshot, for members that are a little behind.

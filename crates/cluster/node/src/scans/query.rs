@@ -26,7 +26,7 @@ use crate::node::Node;
 const LANES: u16 = 8;
 /// The keys of the first batch of a lane, when the size of the responses is still unknown.
 const FIRST_BATCH_KEYS: usize = 4;
-/// Later batches are sized for about so many bytes of responses.
+/// The approximate bytes of responses for which later batches are sized.
 const BATCH_BYTES: usize = 1024 * 1024;
 
 /// The responses of a query on all partitions. It returns each key that exists throughout exactly once, in no particular order.

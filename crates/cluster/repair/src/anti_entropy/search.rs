@@ -17,9 +17,9 @@ use super::{AntiEntropy, LEAF_RECORDS, unknown_bucket};
 pub(crate) const RANGES_MAX: usize = 256;
 /// The time for the writes that are on their way between two looks at a range.
 const SETTLING: Duration = Duration::from_millis(10);
-/// The search ends after so many answers without a sum. The next one finds the peer's tree further built.
+/// The search ends after this many answers without a sum. The next one finds the peer's tree further built.
 const EMPTY_ANSWERS_MAX: usize = 30;
-/// One question about a part of a slot has so many runs of records.
+/// The number of runs of records in one question about a part of a slot.
 const RUNS: usize = 4;
 
 type Range = RangeInclusive<Position>;

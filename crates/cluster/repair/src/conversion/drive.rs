@@ -22,9 +22,9 @@ use super::member::{Converter, behind, outdated};
 use super::message::{ConversionProgress, Task};
 use super::translate::Translation;
 
-/// A fence follows a round that was short, or had so few records.
+/// A fence follows a round that was short, or had this few records.
 const FEW_RECORDS: usize = 256;
-/// After so many other rounds in a row, the writers are too fast, or the cluster is slower than assumed.
+/// After more than this many long rounds in a row, the writers are too fast, or the cluster is slower than assumed.
 const LONG_ROUNDS_MAX: u32 = 4;
 /// On fast disks and networks, a round of this length is short.
 const SHORT_ROUND: Duration = Duration::from_millis(150);

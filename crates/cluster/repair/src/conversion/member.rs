@@ -28,8 +28,9 @@ use super::message::{
 use crate::hints::Hints;
 use crate::spread::store_on;
 
-/// A page ends once it has so many bytes or records.
+/// The bytes at which a page ends.
 const PAGE_BYTES: usize = 512 * 1024;
+/// The number of records at which a page ends.
 const PAGE_RECORDS: usize = 4096;
 /// The least time that a member has for a task, and its time for any other question.
 const TASK_TIMEOUT: Duration = Duration::from_secs(10);

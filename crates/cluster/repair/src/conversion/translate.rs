@@ -20,7 +20,7 @@ use super::message::Selector;
 pub(super) const WRITE_WEIGHT_MAX: usize = 2 * 1024 * 1024;
 /// The weight of a record besides its bytes. A new member may change a page of this size.
 const RECORD_WEIGHT: usize = 1024;
-/// A key with at most so many cells is always copied whole.
+/// A key with at most this many cells is always copied whole.
 const SMALL_KEY_CELLS: usize = 32;
 /// The most bytes of pages that the driver holds for one collection.
 const PAGES_BYTES_MAX: usize = 32 * 1024 * 1024;

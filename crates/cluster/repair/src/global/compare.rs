@@ -30,8 +30,9 @@ const POSITIONS: usize = 3;
 const SEARCH_PARTITIONS: usize = PARTITIONS_AT_ONCE / SEARCHES;
 /// The attempts of one search.
 const ATTEMPTS: usize = 3;
-/// The interval doubles after each comparison with records that could not be stored, so often and up to this time.
+/// The most doublings of the interval, which doubles after each comparison with records that could not be stored.
 const DOUBLINGS_MAX: u32 = 5;
+/// The limit of the doubled interval.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Another cluster as the partner of one search.

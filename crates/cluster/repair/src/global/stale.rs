@@ -9,7 +9,7 @@ use slipring_model::BucketId;
 
 use super::{Global, globals};
 
-/// A node that has heard no other cluster for so long may have been removed without learning of it.
+/// A node that has heard no other cluster for this long may have been removed without learning of it.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The reason why a global bucket is stale.

@@ -209,7 +209,7 @@ impl Log {
         Ok((true, oldest.len() as u64))
     }
 
-    /// The values that a question asks for, the latest write first, each cut to so many bytes.
+    /// The values that a question asks for, the latest write first, each cut to `value_bytes` bytes.
     pub(super) fn find(
         &self,
         question: &ListConflicts,
@@ -232,7 +232,7 @@ impl Log {
         Ok(found)
     }
 
-    /// A value, cut to so many bytes. `None` if its record is damaged.
+    /// A value, cut to `value_bytes` bytes. `None` if its record is damaged.
     fn read(&self, id: u64, value_bytes: usize) -> Result<Option<LostValue>, Error> {
         let mut found = None;
         let keep = &mut |record: Option<&[u8]>| {

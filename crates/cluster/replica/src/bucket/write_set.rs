@@ -92,7 +92,7 @@ impl LogEntry {
 }
 
 impl WriteSet {
-    /// Makes room for so many usual changes, so that the buffers do not grow with each of them.
+    /// Makes room for `count` usual changes, so that the buffers do not grow with each of them.
     pub(super) fn reserve(&mut self, count: usize) {
         self.bytes.reserve((count * 160).max(std::mem::take(&mut self.last_bytes)));
         self.entries.reserve(count);

@@ -9,7 +9,7 @@ use crate::batching::list::{Kind, List};
 use crate::params::RequestParams;
 use crate::target::Target;
 
-/// A new batch has room for at least so many requests.
+/// The least number of requests for which a new batch has room.
 const ROOM_MIN: usize = 2;
 
 /// Batches in the order of their first requests.
@@ -17,7 +17,7 @@ const ROOM_MIN: usize = 2;
 pub(crate) struct Forming {
     batches: Vec<Formed>,
     requests: usize,
-    /// The size of the largest batch at the last start. New batches get room for so many requests.
+    /// The size of the largest batch at the last start. New batches get room for this many requests.
     usual: usize,
 }
 
@@ -40,7 +40,7 @@ impl Forming {
         self.requests
     }
 
-    /// Announces so many requests, most of them for one batch.
+    /// Announces the given number of requests, most of them for one batch.
     pub(crate) fn expect(&mut self, requests: usize) {
         self.usual = requests;
     }

@@ -20,7 +20,7 @@ pub(crate) trait List: Any + Send + Sync {
 #[derive(Clone, Copy)]
 pub(crate) struct Kind {
     pub(crate) id: TypeId,
-    /// Makes an empty list with room for so many operations.
+    /// Makes an empty list with room for the given number of operations.
     pub(crate) list: fn(usize) -> Box<dyn List>,
 }
 

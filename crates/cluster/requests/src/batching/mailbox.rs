@@ -16,7 +16,7 @@ use slipring_model::Error;
 use crate::call::{Call, dropped};
 use crate::operation::{Answer, Recipient};
 
-/// An empty mailbox keeps the memory for so many answers.
+/// An empty mailbox keeps the memory for this many answers.
 const SLOTS_KEPT: usize = 32;
 
 /// Answers of the type `T`. One task takes them.

@@ -27,7 +27,7 @@ use crate::target::Target;
 
 /// A request with a shorter timeout joins no batch, because a batch may end it some milliseconds early.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// The only copy runs at most so many transactions in a row, because each may be a script of some milliseconds.
+/// The only copy runs at most this many transactions in a row, because each may be a script of some milliseconds.
 const LOCAL_TRANSACTIONS_MAX: usize = 32;
 
 #[derive(Default)]

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 const SHARDS: usize = 16;
 /// The distance between ids. Questions have the odd ones.
 const ID_STEP: u64 = 2;
-/// A shard keeps the memory for so many entries after a burst.
+/// A shard keeps the memory for this many entries after a burst.
 const SLOTS_KEPT: usize = 256;
 const NEVER: Moment = Moment(u64::MAX);
 
@@ -76,7 +76,7 @@ impl<E> Table<E> {
         }
     }
 
-    /// Adds an entry that so many requests share, at least one. Returns its id.
+    /// Adds an entry that is shared by the given number of requests, at least one. Returns its id.
     pub(crate) fn insert(&self, requests: usize, entry: E, deadline: Moment) -> u64 {
         let id = self.first_id + ID_STEP * self.inserted.fetch_add(1, Ordering::Relaxed);
         if self.requests.fetch_add(requests, Ordering::Relaxed) == 0 {

@@ -32,11 +32,11 @@ use crate::requests::Requests;
 use crate::target::Target;
 use slipring_clients::ClientMemory;
 
-/// One read has slices with about so many bytes. A replica merges them under one lock.
+/// The approximate bytes of the slices in one read. A replica merges them under one lock.
 const REPAIR_BYTES: u64 = 32 * 1024;
-/// So many of these reads are under way at once.
+/// The most repair reads that are under way at once.
 const REPAIRS_MAX: usize = 4;
-/// A summary grows for at most so many time limits of requests, so that it is ready for a later one.
+/// A summary grows for at most this many request timeouts, so that it is ready for a later one.
 const SUMMARY_TIMEOUTS: u32 = 60;
 
 /// The keys of which a request needs all cells.

@@ -11,7 +11,7 @@ use slipring_wire::{Count, Keys, RangeRequest, Reply};
 
 use super::{Ranges, place_of};
 
-/// One scan reads at most so many pieces of a shard.
+/// The most pieces of a shard that one scan reads.
 const PIECES_MAX: usize = 256;
 /// A node that waits for a leader looks for a successor at this interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use super::message::Task;
 use crate::spec::Spec;
 
-/// A batch with a second command gets room for so many more.
+/// A batch with a second command gets room for this many more.
 const USUAL_COMMANDS: usize = 15;
 /// An idle connection keeps the room for this many commands and words in a batch.
 const COMMANDS_KEPT: usize = 16;

@@ -22,13 +22,13 @@ use super::message::Lookups;
 use super::replies::Replies;
 use crate::reply::write_simple;
 
-/// In a quorum bucket, a batch ends after the command with which it has made so many steps, or has so many bytes of replies. It locks
+/// In a quorum bucket, a batch ends after the command with which it has made this many steps, or has this many bytes of replies. It locks
 /// its partition meanwhile.
 const QUORUM_STEPS_MAX: u64 = 2048;
 const QUORUM_REPLY_BYTES: usize = 64 * 1024;
 /// In a strong bucket, the rest of a batch costs another commit.
 const SHARD_STEPS_MAX: u64 = 32 * 1024;
-/// A shard reads its clock once in so many steps.
+/// The number of steps between two readings of a shard's clock.
 const STEPS_PER_READING: u64 = 64;
 /// A command with a reply of this size may have taken long, even with few steps.
 const LONG_REPLY_BYTES: usize = 64 * 1024;

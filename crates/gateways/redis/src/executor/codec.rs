@@ -12,7 +12,7 @@ use super::message::{Details, ScriptNode, Task};
 use super::replies::Replies;
 
 const VERSION: u8 = 1;
-/// A peer's count reserves room for at most so many replies.
+/// The most replies for which a peer's count reserves room.
 const USUAL_REPLIES: usize = 1024;
 /// A longer word is rarely a key.
 const PREFETCHED_BYTES_MAX: usize = 256;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use slipring_service::keyspace::{Header, Home, Keyspace, PagedString};
 use slipring_service::{Cell, Kind};
 
-/// A digest covers so many bytes of a value.
+/// The most bytes of a value that a digest covers.
 const DIGESTED_BYTES_MAX: usize = 64 * 1024;
 
 /// The digest of a header. Nodes exchange it, so its computation must not change.

@@ -71,7 +71,7 @@ pub(crate) struct Script {
     /// The digest of a script, or the name of a function in the code.
     pub(crate) name: Bytes,
     pub(crate) is_function: bool,
-    /// So many of the words are keys.
+    /// The number of words that are keys.
     pub(crate) keys: usize,
     /// Those of the client's user, unless it may do everything.
     pub(crate) permissions: Option<String>,

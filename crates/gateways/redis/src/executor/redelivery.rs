@@ -17,7 +17,7 @@ use super::message::Unsent;
 use super::table::Table;
 use crate::digest::sha1_hex;
 
-/// A node has so long to confirm a reply. That spans several elections, so only a lost reply leads to a second delivery.
+/// The time that a node has to confirm a reply. That spans several elections, so only a lost reply leads to a second delivery.
 const OVERDUE_MS: u64 = 30_000;
 
 /// One attempt of a pop.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::slots::SlotTable;
 
-/// The node remembers so many regions in which scans have begun.
+/// The most regions with begun scans that the node remembers.
 const REGIONS_MAX: usize = 64;
 
 #[derive(Default)]

@@ -33,9 +33,9 @@ pub(crate) enum Question {
     KillClients(Vec<Bytes>),
     /// `i64`, the number of clients that no longer block.
     UnblockClient { id: u64, is_error: bool },
-    /// [`ActiveClients`](super::clients::ActiveClients), with at most so many connections.
+    /// [`ActiveClients`](super::clients::ActiveClients), with at most this many connections.
     ActiveClients(usize),
-    /// A `Vec` with at most so many of the latest [entries](super::slow_log::Entry).
+    /// A `Vec` with at most this many of the latest [entries](super::slow_log::Entry).
     SlowLog(usize),
     /// `bool`, whether it has killed a script.
     KillScripts(super::running::Kill),

@@ -92,7 +92,7 @@ struct Cache {
 }
 
 impl Scripts {
-    /// Begins without a script, on a node with so many bytes for clients.
+    /// Begins without a script, on a node with `clients_bytes` bytes for clients.
     pub(crate) fn new(clients_bytes: usize) -> Self {
         let share = (clients_bytes / MEMORY_SHARE).max(SOURCE_BYTES_MAX + SCRIPT_BYTES);
         lua::limit_idle_states(share);

@@ -26,9 +26,9 @@ use crate::time_slice::TimeSlice;
 
 /// The most commands of a batch in a quorum bucket.
 const QUORUM_COMMANDS_MAX: usize = 64;
-/// A batch takes no more commands once it has so many bytes.
+/// The size from which a batch takes no more commands.
 const BYTES_MAX: usize = 256 * 1024;
-/// An idle connection keeps the memory for so many batches.
+/// An idle connection keeps the memory for this many batches.
 const BATCHES_KEPT: usize = 16;
 
 /// The index of a batch in its pipeline.

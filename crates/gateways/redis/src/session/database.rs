@@ -21,7 +21,7 @@ use crate::spec::{CommandGroup, Spec};
 pub(crate) const OUT_OF_RANGE: &str = "ERR DB index is out of range";
 /// The bucket of a session whose database has none.
 pub(crate) const NO_BUCKET: BucketId = BucketId(u32::MAX);
-/// A failure to create a bucket rejects commands for so long. Otherwise each command of a pipeline would wait for its own timeout.
+/// A failure to create a bucket rejects commands for this long. Otherwise each command of a pipeline would wait for its own timeout.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
 
 /// The commands that can write outside of the selected database.

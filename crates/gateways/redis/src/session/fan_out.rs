@@ -24,7 +24,8 @@ const REQUESTS_AT_ONCE_IF_BUSY: usize = 32;
 /// A read of more keys than this first fetches a sample, to learn the size of their values.
 const UNSAMPLED_KEYS_MAX: usize = 128;
 const SAMPLE_KEYS: usize = 8;
-/// It then asks for about so many bytes at a time. Replicas hash each value, and their other messages wait for that.
+/// The approximate bytes that a command asks for at a time, once it knows the size of its values. Replicas hash each value, and their
+/// other messages wait for that.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 /// The answers to the requests of one command.

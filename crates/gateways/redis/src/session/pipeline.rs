@@ -99,7 +99,7 @@ pub(super) enum Source {
         result: Box<Result<Response, Error>>,
         is_write: bool,
     },
-    /// The start of the reply to EXEC. So many replies follow it if it succeeds. Until then, the `bytes` of its queue count.
+    /// The start of the reply to EXEC. If it succeeds, `replies` replies follow. Until then, the `bytes` of its queue count.
     Exec {
         outcome: Call<()>,
         replies: usize,
@@ -110,7 +110,7 @@ pub(super) enum Source {
         topic: Topic,
         message: Bytes,
     },
-    /// Other nodes count the receivers of a message of so many bytes.
+    /// Other nodes count the receivers of a message of size `bytes`.
     Receivers {
         count: Count,
         bytes: usize,

@@ -43,7 +43,7 @@ fn count(session: &mut Session, spec: &Spec) -> Option<String> {
     })
 }
 
-/// Whether a pipeline of so many commands must wait behind those of other connections.
+/// Whether a pipeline of the given number of commands must wait behind those of other connections.
 #[inline]
 pub(crate) fn must_queue(session: &mut Session, commands: usize) -> bool {
     // Commands within MULTI, and those before a login, make no requests.
@@ -53,7 +53,8 @@ pub(crate) fn must_queue(session: &mut Session, commands: usize) -> bool {
         && !login::is_missing(session)
 }
 
-/// Waits until the node has room for so many commands. If the wait is too long, the session refuses them. No reply may be pending.
+/// Waits until the node has room for the given number of commands. If the wait is too long, the session refuses them. No reply may be
+/// pending.
 pub(crate) async fn queue(session: &mut Session, commands: usize) {
     if !session.pipeline.requests.queue(commands).await {
         session.memory.refusals = commands;

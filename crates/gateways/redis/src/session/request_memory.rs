@@ -23,7 +23,7 @@ const SMALL_RESPONSE_BYTES: usize = 1024;
 const FEW_ARGUMENTS: usize = 4;
 /// The first bytes of a connection do not count, so that small commands run while the budget is full.
 const FREE_BYTES: usize = 32 * 1024;
-/// With so many bytes, a pipeline waits for its replies.
+/// The bytes from which a pipeline waits for its replies.
 const PIPELINE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The memory of the pending commands of one connection.

@@ -23,9 +23,9 @@ use crate::reader::Parsed;
 use crate::spec::flags::{BLOCKING, PUBLISHES, WRITE};
 use crate::spec::{Spec, keys};
 
-/// A key is hot if so many later commands of the window use it. Fewer would not repay the cost of a batch.
+/// A key is hot if this many later commands of the window use it. Fewer would not repay the cost of a batch.
 const HOT_COMMANDS_MIN: usize = 2;
-/// An idle connection keeps the memory for so many busy keys.
+/// An idle connection keeps the memory for this many busy keys.
 const KEYS_KEPT: usize = 112;
 
 /// What keeps a command from starting.

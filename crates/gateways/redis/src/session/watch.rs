@@ -13,7 +13,7 @@ use crate::reply::error_text;
 
 /// The bytes that count for a watched key besides its own.
 const WATCHED_BYTES: usize = 96;
-/// WATCH asks for the revisions of so many keys at once.
+/// The number of keys whose revisions WATCH asks for at once.
 const KEYS_AT_ONCE: usize = 256;
 
 /// The keys of WATCH.

@@ -5,7 +5,7 @@ use slipring_node::RequestGroup;
 
 use super::Spec;
 
-/// The hash table has so many slots for each command, so that most names are found at the first try.
+/// The hash table has this many slots for each command, so that most names are found at the first try.
 const SLOTS_PER_COMMAND: usize = 4;
 /// The most letters of a name that its hash depends on.
 const HASHED_LETTERS: usize = 16;

@@ -10,7 +10,7 @@ use super::header::{HEADER_BYTES, Invalid, REGISTERS};
 const BODY_BYTES_MAX: usize = 3000 - HEADER_BYTES;
 const RANK_MAX: u8 = 32;
 const RANKED_LENGTH_MAX: usize = 4;
-/// After a change, Redis tries so many times to join two runs. More tries would give other bytes.
+/// The number of times that Redis tries to join two runs after a change. More tries would give other bytes.
 const JOIN_STEPS: usize = 5;
 
 /// A body in which all registers are empty.

@@ -1,6 +1,6 @@
 //! Decompresses LZF, the compression of long strings in the payloads of Redis.
 //!
-//! The data is a list of runs. A run begins with a byte. If that is below 32, so many bytes and one more follow as they are.
+//! The data is a list of runs. A run begins with a byte. If that is below 32, that many bytes and one more follow as they are.
 //! Otherwise the run repeats earlier output: the first three bits and perhaps another byte give its length, the other five
 //! bits and the last byte its distance.
 

@@ -96,7 +96,7 @@ fn check(value: &Value) -> Result<(), Invalid> {
     }
 }
 
-/// A collection with a count and so many items.
+/// A collection with a count and that many items.
 fn counted<'d, T>(
     reader: &mut Reader<'d>,
     sink: Sink,

@@ -112,7 +112,7 @@ impl<'d> Reader<'d> {
         self.source.skip(stored.try_into().map_err(|_| Invalid::Value)?)
     }
 
-    /// A count and so many items. The count is untrusted, so it reserves no memory.
+    /// A count and that many items. The count is untrusted, so it reserves no memory.
     pub(super) fn counted<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, Invalid>,
@@ -120,7 +120,7 @@ impl<'d> Reader<'d> {
         (0..self.number()?).map(|_| item(self)).collect()
     }
 
-    /// A count and so many parts, each of which adds items. Returns the items that `sink` has not received.
+    /// A count and that many parts, each of which adds items. Returns the items that `sink` has not received.
     pub(super) fn in_pieces<T>(
         &mut self,
         sink: impl FnMut(Vec<T>) -> Result<(), Invalid>,

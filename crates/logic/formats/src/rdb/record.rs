@@ -55,7 +55,7 @@ pub struct Piece {
 pub enum Skip {
     /// The type with this name belongs to a module, or is an array or a path hash.
     Type(String),
-    /// A string or an element has so many bytes.
+    /// A string or an element is too long: it has this many bytes.
     TooLong(usize),
     /// The value is a set, and some of its members expire.
     ExpiringMembers,

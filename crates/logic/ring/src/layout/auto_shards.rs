@@ -63,7 +63,7 @@ pub enum ShardChange {
         /// The change is refused if the layout has another epoch.
         expected_epoch: Option<u64>,
     },
-    /// Begins the split of so many shards.
+    /// Begins the split of this many shards.
     Prepare(u8),
     /// Doubles the shards, after the preparation that began at this epoch.
     Double(u64),

@@ -201,7 +201,7 @@ impl Layout {
         Self::copies_among(policy, holding)
     }
 
-    /// The number of copies that a bucket asks for if so many nodes have a share.
+    /// The number of copies that a bucket asks for if `holding` nodes have a share.
     pub(crate) fn copies_among(policy: &BucketPolicy, holding: usize) -> usize {
         match policy.replicas {
             ON_ALL_NODES => holding,

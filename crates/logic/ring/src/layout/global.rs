@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Applied, Layout, Refused};
 
-/// The layout remembers so many deleted global buckets. A cluster that misses more deletions brings the oldest buckets back.
+/// The number of deleted global buckets that the layout remembers. A cluster that misses more deletions brings the oldest buckets back.
 const DELETIONS_KEPT: usize = 1_000;
 
 /// The last round of the purge of a global bucket.

@@ -11,7 +11,7 @@ use super::{Applied, Holders, Layout, Refused};
 
 /// The first protocol version with the purge.
 pub const LEVEL: u8 = 12;
-/// The layout remembers so many starts of each node. The floors of a partition need one from two rounds ago.
+/// The number of starts of each node that the layout remembers. The floors of a partition need one from two rounds ago.
 const STARTS_KEPT: usize = 3;
 
 /// One round of the purge.

@@ -27,7 +27,7 @@ impl Layout {
         Ok(self.plan_of(&next))
     }
 
-    /// Halves every partition, for a total of `1 << bits`. Does nothing if there are so many already.
+    /// Halves every partition, for a total of `1 << bits`. Does nothing if there are that many already.
     pub(super) fn split(&mut self, bits: u8, expected_epoch: Option<u64>) -> Result<Applied, Refused> {
         if bits == self.bits {
             return Ok(Applied::Changed { epoch: self.epoch });
@@ -93,7 +93,7 @@ mod tests {
         layout.apply(index, &Command::Arrived { moves }).expect("they arrive");
     }
 
-    /// A layout with eight partitions on so many nodes. Nothing moves.
+    /// A layout with eight partitions on the given number of nodes. Nothing moves.
     fn settled(nodes: u8) -> Layout {
         let mut layout = Layout::found(ClusterId::default(), 3, (node(1), entry(1)));
         for byte in 2..=nodes {

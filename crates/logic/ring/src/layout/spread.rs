@@ -21,7 +21,7 @@ use super::{BucketEntry, Layout, Refused};
 pub struct TableId(pub u32);
 
 impl TableId {
-    /// The table that buckets created with so many copies share.
+    /// The table that buckets created with this number of copies share.
     #[must_use]
     pub fn shared(copies: u8) -> Self {
         // Larger numbers belong to single buckets.

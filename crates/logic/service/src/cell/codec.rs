@@ -25,7 +25,7 @@ pub(super) const HAS_EXPIRY: u8 = 0b100;
 pub(super) const HAS_BASELINES: u8 = 0b1000;
 pub(super) const HAS_CLEARED: u8 = 0b1_0000;
 const TAG_MAX: u8 = 0b1_1111;
-/// The versions of nearly all cells fit into so many bytes.
+/// The versions of nearly all cells fit into this many bytes.
 pub(super) const SKELETON_BYTES: usize = 128;
 
 /// The bytes are not a cell of a known format.

@@ -47,7 +47,7 @@ pub enum Setback {
 /// When a batch must end, although it has further commands.
 #[derive(Clone, Copy)]
 pub struct BatchLimits<'l> {
-    /// No command follows so many bytes of replies.
+    /// The bytes of replies after which no further command runs.
     pub reply_bytes: usize,
     /// Whether other clients have waited long enough. It reads a clock.
     pub is_time_over: &'l dyn Fn() -> bool,

@@ -9,7 +9,7 @@ use super::Entry;
 
 /// The first keys are searched one by one.
 const UNINDEXED_KEYS: usize = 2;
-/// A transaction with more keys is usually a script, which has up to so many.
+/// A transaction with more keys is usually a script, which has up to this many.
 const SCRIPT_KEYS: usize = 14;
 
 /// Entries in the order of their first use. Each keeps its number.

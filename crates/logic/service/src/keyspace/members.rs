@@ -18,7 +18,7 @@ use crate::{Cell, Cells, Change, Kind};
 /// The value of a header after the write that has created its key, in a cache.
 const CREATED: &[u8] = &[];
 
-/// The changes of a key are compacted each time that they have grown by a half, and by so many bytes.
+/// The changes of a key are compacted each time that they have grown by a half, and by this many bytes.
 const UNCOMPACTED_BYTES: usize = 16 * 1024;
 
 /// The subkey of a member. A short one needs no allocation.

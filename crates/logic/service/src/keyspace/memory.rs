@@ -14,7 +14,7 @@ const STEP_BYTES: usize = 64 * 1024;
 const COPIES_OF_CHANGE: usize = 3;
 /// A script begins with the available memory divided by this. On a large machine, that is all that a script may use.
 const FIRST_GRANT_SHARE: usize = 32;
-/// A script that runs again asks for so many times its last grant.
+/// A script that runs again asks for this many times its last grant.
 const RESTART_GROWTH: usize = 8;
 /// The least grant of such a script.
 const RESTART_BYTES_MIN: usize = 1024 * 1024;
@@ -43,7 +43,7 @@ impl Keyspace<'_> {
         self.cover(&self.state.borrow())
     }
 
-    /// Reserves the memory for changes of so many bytes, before a command builds them. They count only once when they arrive.
+    /// Reserves the memory for changes of the given size, before a command builds them. They count only once when they arrive.
     pub fn prepare_changes(&self, bytes: usize) -> Result<(), Error> {
         self.cover_with(&self.state.borrow(), COPIES_OF_CHANGE * bytes.min(limits::TRANSACTION_BYTES_MAX))
     }

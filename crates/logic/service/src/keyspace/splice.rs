@@ -23,15 +23,15 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024;
 /// The flag in the kind of a [`SavedWrite`](crate::SavedWrite) whose value is a splice.
 pub const SAVED_FLAG: u8 = 0x80;
 
-/// Only so many equal bytes begin a piece. Fewer would often match the wrong entry of a page.
+/// The fewest equal bytes that begin a piece. Fewer would often match the wrong entry of a page.
 const BLOCK_BYTES: usize = 16;
 /// The number of blocks that the search remembers.
 const SLOTS: usize = 256;
-/// So many bytes must differ before the search looks for moved blocks. A counter that changes in place is shorter.
+/// This many bytes must differ before the search looks for moved blocks. A counter that changes in place is shorter.
 const IN_PLACE_BYTES: usize = 3;
 /// Equal bytes are skipped in runs of this length, which the compiler compares with vector instructions.
 const RUN_BYTES: usize = 32;
-/// A step takes about so many bytes besides the new ones, so a shorter piece is sent as new bytes.
+/// A step takes about this many bytes besides the new ones, so a shorter piece is sent as new bytes.
 const STEP_BYTES: usize = 4;
 
 /// A splice that is being read.
@@ -129,7 +129,7 @@ impl Recorder {
         }
     }
 
-    /// Notes that so many new bytes replace a range.
+    /// Notes that `length` new bytes replace a range.
     pub(super) fn note_edit(&mut self, replaced: Range<usize>, length: usize) {
         let (start, end) = (replaced.start as u32, replaced.end as u32);
         let mut first = self.0.partition_point(|piece| piece.end() <= start);

@@ -14,11 +14,11 @@ use super::{Entry, Header, Keyspace};
 use crate::Kind;
 use crate::varint::{put_sized, put_varint};
 
-/// A string of up to so many bytes stays in its header.
+/// The longest string that stays in its header.
 const INLINE_BYTES_MAX: usize = 256;
 /// The name of each page repeats the key. With a longer key, the longest string would not fit into one entry.
 const PAGED_KEY_BYTES_MAX: usize = 512;
-/// A change is small if the string is so many times longer.
+/// A change is small if the string is this many times longer.
 const SMALL_CHANGE_FACTOR: usize = 16;
 /// The smallest node can assemble a string of this length.
 const UNCHECKED_BYTES_MAX: usize = 16 * 1024 * 1024;

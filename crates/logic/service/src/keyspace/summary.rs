@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{ENTRY_BYTES, Index, Indexer, Member};
 use crate::{Cell, Kind};
 
-/// The cells of a key have 32 bits of positions. A slice has so many of them.
+/// The cells of a key have 32 bits of positions. A slice has this many of those bits.
 const SLICE_BITS: u32 = 20;
 /// The number of the slice that has only the header.
 pub const HEADER_SLICE: u16 = 1 << (32 - SLICE_BITS);

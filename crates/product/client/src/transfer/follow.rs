@@ -35,10 +35,10 @@ const IDLE_PAUSE: Duration = Duration::from_millis(20);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 /// The interval of the checks whether the source has failed over or is stale, and whether it has other masters.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// The indexes of large keys may take so many times as long as the first copy, up to a limit.
+/// The indexes of large keys may take this many times as long as the first copy, up to a limit.
 const INDEX_COPY_TIMES: u32 = 4;
 const INDEX_TIME_MAX: Duration = Duration::from_secs(600);
-/// A source closes the connection if it cannot write its snapshot for this replica. So the import asks only so many times.
+/// A source closes the connection if it cannot write its snapshot for this replica. So the import asks only this many times.
 const SNAPSHOT_ATTEMPTS_MAX: u32 = 2;
 
 /// The options of the command that concern a running source.

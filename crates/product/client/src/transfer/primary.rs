@@ -17,7 +17,7 @@ const ASK_TIME_MAX: Duration = Duration::from_secs(3);
 /// The longest wait until a primary shows whether a new replica acknowledges. It counts whole seconds, and needs two.
 const FIRST_ACK_TIME_MAX: Duration = Duration::from_secs(3);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
-/// After a heartbeat, the replica counts as current once it has received nothing for so long.
+/// After a heartbeat, the replica counts as current once it has received nothing for this long.
 const QUIET_TIME: Duration = Duration::from_millis(300);
 /// The longest wait for that silence. Clients may still write to databases that are not imported.
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(5);

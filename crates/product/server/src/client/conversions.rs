@@ -11,7 +11,7 @@ use super::{Client, at, escape, fields, plain};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A wait outlasts a restart of its node that takes up to so long.
+/// The longest restart of its node that a wait outlasts.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Args)]

@@ -19,7 +19,7 @@ use crate::shell::quoted;
 
 /// The most bytes of a key or of an argument that a table shows.
 const SHOWN_BYTES_MAX: usize = 200;
-/// The nodes name so many keys of each part of a bucket.
+/// The most keys that the nodes name for each part of a bucket.
 const LARGE_KEYS_MAX: usize = 20;
 /// The time between the two readings of the clients' counters.
 const CLIENTS_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use super::{Client, Override, Waiting, few, pod_names, titled};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between two messages about the progress.
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// The command fails if no node answers for so long. A service needs some seconds to pass over a node that has left.
+/// The command fails if no node answers for this long. A service needs some seconds to pass over a node that has left.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The options of `slipring shrink`.

@@ -23,7 +23,7 @@ struct StoredCode {
 const COMPACT_FLAG: u8 = 0x80;
 
 impl Code {
-    /// The code with one shard on each of so many nodes, or on six of them.
+    /// The code with one shard on each of the given number of nodes, or on six of them.
     #[must_use]
     pub fn for_nodes(nodes: usize) -> Self {
         let (data, parity) = match nodes {

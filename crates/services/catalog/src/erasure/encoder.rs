@@ -25,7 +25,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// An encoder that hands out so many stripes at a time.
+    /// An encoder that hands out `batch_stripes` stripes at a time.
     #[must_use]
     pub fn new(code: Code, batch_stripes: usize) -> Self {
         let (shards, chunk_hashes, parity_hashes) = (vec![Vec::new(); code.shards()], Vec::new(), Vec::new());

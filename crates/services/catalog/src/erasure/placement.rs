@@ -13,7 +13,7 @@ use slipring_model::NodeId;
 use crate::erasure::code::Code;
 use crate::erasure::hash::Hash;
 
-/// A node without reputation keeps its rank for one extent in so many. Without shards, no audit could restore its reputation.
+/// A node without reputation keeps its rank for one extent in this many. Without shards, no audit could restore its reputation.
 const PROBATION_SHARE: u8 = 8;
 
 /// A node that should hold shards. It is up, or has been away for a short time.

@@ -15,9 +15,9 @@ use crate::acceptor::keys::{self, RESERVED, STATE, Unreadable, read, write};
 use crate::acceptor::record::Record;
 use crate::acceptor::request::{Answer, Ask, Call, Reply, Request};
 
-/// A page is written when its names have so many bytes.
+/// A page is written when its names have this many bytes.
 const PAGE_BYTES: usize = 2 * 1024;
-/// With so many bytes of waiting names, a request must write the page.
+/// With this many bytes of waiting names, a request must write the page.
 const TAIL_BYTES_MAX: usize = 64 * 1024;
 /// An answer ends with the item that reaches this size.
 const ANSWER_BYTES: usize = 256 * 1024;

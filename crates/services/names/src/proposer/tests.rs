@@ -28,7 +28,7 @@ fn take(value: char, home: u32) -> Goal<char> {
 }
 
 impl Clusters {
-    /// Runs a proposer until it settles, backs off, or has sent so many requests.
+    /// Runs a proposer until it settles, backs off, or has sent the given number of requests.
     fn run(&mut self, goal: Goal<char>, mut requests: usize) -> End {
         self.attempts += 1;
         let mut proposer =

@@ -273,7 +273,7 @@ impl Model for Scene {
     }
 }
 
-/// Two rivals in these home clusters, each with so many classic rounds.
+/// Two rivals in these home clusters, each with the given number of classic rounds.
 pub(crate) fn rivals(
     current: &'static [u32],
     next: Option<&'static [u32]>,

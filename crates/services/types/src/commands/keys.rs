@@ -16,13 +16,14 @@ use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::tree::Tree;
 
-/// Redis keeps a list in one piece up to so many bytes.
+/// Redis keeps a list in one piece up to this many bytes.
 const LIST_PIECE_BYTES: usize = 8 * 1024;
 
-/// An estimate reads about so many bytes of each kind of node, or at a glance so many.
+/// The approximate bytes of each kind of node that an estimate reads.
 const SAMPLE_BYTES: usize = 256 * 1024;
+/// The approximate bytes of each kind of node that a glance, which is a quick estimate, reads.
 const GLANCE_BYTES: usize = 3 * 1024;
-/// With up to so many entries, even a glance finds each large one.
+/// With up to this many entries, even a glance finds each large one.
 const SEARCHED_ENTRIES_MAX: usize = 24 * 1024;
 /// One huge entry must not stand for all others.
 const SAMPLE_ENTRIES_MIN: usize = 8;

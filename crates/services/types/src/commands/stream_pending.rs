@@ -43,7 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// XAUTOCLAIM looks at up to so many entries for each that it may return.
+/// XAUTOCLAIM looks at up to this many entries for each that it may return.
 const LOOKS_PER_ENTRY: usize = 10;
 
 fn open_group<'c>(call: &Call<'c>) -> Done<(Stream<'c>, Group)> {

@@ -40,7 +40,7 @@ struct Options<'c> {
     /// The names of the group and of the consumer.
     group: Option<(&'c Bytes, &'c Bytes)>,
     skips_pending: bool,
-    /// Pending entries that have been idle for so long are delivered again.
+    /// Pending entries that have been idle for this long are delivered again.
     claims_after_ms: Option<u64>,
     keys: &'c [Bytes],
     ids: &'c [Bytes],

@@ -5,7 +5,7 @@ use slipring_model::Error;
 use super::stream_deletion::{Strategy, is_needed};
 use crate::stream::{Id, Stream};
 
-/// An approximate trim removes a multiple of so many entries, as Redis does with short entries.
+/// An approximate trim removes a multiple of this many entries, as Redis does with short entries.
 const TRIM_STEP: usize = 100;
 const TRIM_LIMIT: usize = 100 * TRIM_STEP;
 

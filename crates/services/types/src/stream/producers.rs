@@ -22,10 +22,11 @@ use crate::encoding::{fields, record};
 const BY_PRODUCER: u64 = 4;
 const BY_AGE: u64 = 5;
 
-/// A stream remembers so many messages of each producer, and for so long. These are the defaults of Redis.
+/// The most messages of each producer that a stream remembers. This is the default of Redis.
 const MESSAGES_MAX: usize = 100;
+/// The time for which a stream remembers a message of a producer. This is the default of Redis.
 const MEMORY_MS: u64 = 100_000;
-/// Each new message removes up to so many that are too old.
+/// The most expired messages that each new message removes.
 const EXPIRED_AT_ONCE: usize = 16;
 
 /// The option `IDMP`, or without an id `IDMPAUTO`.

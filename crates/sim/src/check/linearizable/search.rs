@@ -73,7 +73,7 @@ pub fn search(spans: &[Span<'_>], steps_max: u64) -> Verdict {
     search_calls(&calls, 1, steps_max)
 }
 
-/// Looks for one order of all calls on so many keys, in which each follows its predecessor.
+/// Looks for one order of all calls on the given number of keys, in which each follows its predecessor.
 pub(super) fn search_calls(calls: &[Call<'_>], keys: usize, steps_max: u64) -> Verdict {
     let mut list = List::new(calls);
     let mut prefix =

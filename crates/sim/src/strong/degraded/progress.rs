@@ -13,7 +13,7 @@ use crate::world::World;
 
 /// The request timeout of the nodes. A write needs up to two syncs, and an election before it needs four.
 pub(super) const TIMEOUT_MS: u64 = 20_000;
-/// Leaders must stay for so long: two election timeouts.
+/// Leaders must stay for this long: two election timeouts.
 const STEADY_MS: u64 = 3_000;
 /// The pause between two rounds of writes.
 const PAUSE_MS: u64 = 200;

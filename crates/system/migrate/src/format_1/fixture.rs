@@ -87,7 +87,7 @@ impl OldDirectory {
         path
     }
 
-    /// Writes a mark which says that so many batches were synced.
+    /// Writes a mark which says that the given number of batches were synced.
     pub(super) fn write_mark(&self, batches: u64) {
         // The generation, the batches that were written and synced, and the boot.
         let mut mark = [b"slipmrk2", [2, batches, batches, 1].map(u64::to_le_bytes).as_flattened()].concat();

@@ -21,7 +21,7 @@ const USUAL_BYTES: usize = 256;
 /// Longer records are not worth their place. Neither are those above the limit divided by `RECORD_SHARE`.
 const RECORD_BYTES_MAX: u64 = 64 * 1024;
 const RECORD_SHARE: u64 = 16;
-/// A copy without further hits survives at most so many turns of the hand.
+/// A copy without further hits survives at most this many turns of the hand.
 const HITS_MAX: u8 = 3;
 /// The copies that the hand passes in one step.
 const STEP_COPIES: usize = 64;
@@ -40,7 +40,7 @@ struct Hand {
 }
 
 impl Cache {
-    /// A cache of at most so many bytes.
+    /// A cache of at most the given number of bytes.
     pub(super) fn new(bytes: u64) -> Self {
         Self {
             copies: MemoryEngine::for_memory(memory_of_process()),
@@ -49,7 +49,7 @@ impl Cache {
         }
     }
 
-    /// Limits the cache to so many bytes.
+    /// Limits the cache to the given number of bytes.
     pub(super) fn set_limit(&self, bytes: u64) {
         self.bytes_max.store(bytes, Ordering::Relaxed);
         self.evict_down_to(bytes);

@@ -15,7 +15,7 @@ use super::sizes::Sizes;
 use super::sstable::{Entries, Entry, Sstable, TableFolder};
 use super::version::{Merge, Run, Version};
 
-/// Runs of similar size are merged when there are so many.
+/// The number of runs of similar size from which they are merged.
 const RUNS_MIN: usize = 4;
 /// A store with fewer runs lets them wait for a compaction of all runs that is near.
 const WAITING_RUNS_MAX: usize = 8;
@@ -23,9 +23,9 @@ const WAITING_RUNS_MAX: usize = 8;
 const RUNS_MAX: usize = 16;
 /// A run is merged with the newer ones if it has at most this percentage of their size.
 const SIMILAR_PERCENT: u64 = 125;
-/// A compaction must process so many bytes for each byte that is flushed meanwhile.
+/// A compaction must process this many bytes for each byte that is flushed meanwhile.
 const PACE: u64 = 4;
-/// A step ends after it has read so many times the size of a table, even if it has dropped most entries.
+/// A step ends after it has read this many times the size of a table, even if it has dropped most entries.
 const STEP_TABLES: u64 = 8;
 
 /// The compactions in progress. Each later one has newer runs.

@@ -10,9 +10,9 @@ use super::records::Records;
 use super::scheduler::Scheduler;
 use crate::Error;
 
-/// Without work, the thread sleeps so long unless it is woken.
+/// Without work, the thread sleeps this long unless it is woken.
 const IDLE_SLEEP: Duration = Duration::from_secs(1);
-/// After a start, only a full memtable wakes it for so long. An interrupted compaction would compete with the start.
+/// After a start, only a full memtable wakes it for this long. An interrupted compaction would compete with the start.
 const FIRST_SLEEP: Duration = Duration::from_secs(5);
 
 /// The thread. It ends when this is dropped.

@@ -53,7 +53,7 @@ use tail::Tail;
 const BATCHES_PER_MARK: u64 = 1000;
 /// The most segments that wait for their reuse. A disk needs room for as many before any segment is written ahead.
 const SPARES_MAX: u64 = 16;
-/// Under load, so many segments may be wasted before entries are relocated. A busy shard releases its own soon.
+/// Under load, this many segments may be wasted before entries are relocated. A busy shard releases its own soon.
 const WASTED_SEGMENTS: u64 = 3;
 /// The most bytes of entries that one flush relocates.
 const RELOCATED_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -61,7 +61,7 @@ const RELOCATED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// The receiver of all writes that are no Raft entries.
 pub(super) trait Memtable {
     fn insert(&self, writes: &[Write<'_>]);
-    /// Notes that a start would have to replay so many more bytes.
+    /// Notes that a start would have to replay the given number of further bytes.
     fn count_logged(&self, bytes: u64);
     /// Flushes during a replay if memory is short. A process with more memory may have written the log.
     fn spill(&self, flush_point: &mut dyn FnMut() -> Result<Vec<u8>, Error>);

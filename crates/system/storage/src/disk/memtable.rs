@@ -19,7 +19,7 @@ pub(super) const ALL_POSITIONS: RangeInclusive<Position> = Position(0)..=Positio
 /// The most records and bytes that are copied while a part of the memtable is locked.
 const CHUNK_RECORDS: usize = 64;
 const CHUNK_BYTES: usize = 256 * 1024;
-/// The replay of a write takes about as long as that of so many bytes.
+/// The replay of a write takes about as long as that of this many bytes.
 const WRITE_OVERHEAD_BYTES: usize = 64;
 
 /// Records in memory, and the amount of the WAL that they stand for.

@@ -17,7 +17,7 @@ use super::sstable::{Entries, Entry, Sstable, TableFolder, unless_damaged};
 use super::version::{Merge, Version, copy_newest};
 use crate::{Engine, Error, Unreadable};
 
-/// One in so many keys is looked up, which reads every block of the table's filter.
+/// One in this many keys is looked up, which reads every block of the table's filter.
 const LOOKUP_EVERY: usize = 16;
 
 enum Damage {

@@ -17,8 +17,9 @@ use crate::{Error, RecordKey};
 /// The receiver of a scan, as in [`crate::Engine::scan`].
 type Visitor<'v> = &'v mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool;
 
-/// A brief scan passes about so many removals in the memtables, or in the tables, where they cost less.
+/// The approximate number of removals that a brief scan passes in the memtables.
 const BRIEF_MEMTABLE_REMOVALS: usize = 1024;
+/// The approximate number of removals that a brief scan passes in the tables, where they cost less.
 const BRIEF_TABLE_REMOVALS: usize = 16 * 1024;
 /// A search for the next record of a memtable ends with these bits of the position, because it also passes empty parts.
 const LOOKAHEAD: u64 = u64::MAX >> 8;

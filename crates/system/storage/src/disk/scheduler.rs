@@ -17,13 +17,13 @@ const PAUSE: Duration = Duration::from_secs(10);
 const FULL_COMPACTION_BYTES: Range<u64> = 16 * 1024 * 1024..1280 * 1024 * 1024;
 /// A full compaction needs as many writes since the last one as the store has entries, divided by this.
 const CHANGED_SHARE: u64 = 4;
-/// A purge is due soon if the writes since the last one may have deleted so many bytes.
+/// A purge is due soon if the writes since the last one may have deleted this many bytes.
 const DELETED_BYTES: u64 = 4 * 1024 * 1024;
 /// The time between two purges: on a disk with little room or in a pause, after many writes, and after few.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const USUAL_INTERVAL: Duration = Duration::from_secs(60);
 const LONG_INTERVAL: Duration = Duration::from_secs(600);
-/// After a purge that freed nothing, the next one waits so many times as long as it took.
+/// After a purge that freed nothing, the next one waits this many times as long as it took.
 const FRUITLESS_FACTOR: u32 = 4;
 
 /// Decides which work is due. The numbers of writes are those of [`Tree::writes`].

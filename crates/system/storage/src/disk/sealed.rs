@@ -95,7 +95,7 @@ pub(super) struct TableScan<'v> {
     seal: Option<&'v Seal>,
     /// The remaining records of a sealed position, the next one last.
     position: Vec<Found<'v>>,
-    /// After so many tombstones, it ends with their position.
+    /// After this many tombstones, it ends with their position.
     pub(super) tombstones_left: usize,
     pub(super) last_position: Option<Position>,
 }

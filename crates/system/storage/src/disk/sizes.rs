@@ -3,7 +3,7 @@
 //! Invariant: memtables, block cache and record cache together take at most the engine's share of the memory.
 
 const MIB: u64 = 1024 * 1024;
-/// The memory has so many parts. A memtable and the block cache get one each, up to [`BUFFER_BYTES_MAX`].
+/// The number of parts into which the memory is divided. A memtable and the block cache get one each, up to [`BUFFER_BYTES_MAX`].
 const MEMORY_PARTS: u64 = 32;
 /// The engine's share of the memory.
 const ENGINE_PARTS: u64 = 7;
@@ -16,16 +16,16 @@ const EMBEDDED_CACHE_BYTES_MAX: u64 = 64 * MIB;
 const WAL_BYTES_MAX: u64 = 256 * MIB;
 
 const FILE_BYTES_MAX: u64 = 64 * MIB;
-/// The default reserve of a disk has room for so many files.
+/// The default reserve of a disk has room for this many files.
 const FILES_IN_RESERVE: u64 = 16;
 const ALLOWANCE_BYTES_MAX: u64 = 1024 * MIB;
 /// Beyond the allowance, the upper runs and the WAL of one memtable may have these percentages of the base run. A store then
 /// takes about three times the bytes of its keys and values.
 const UPPER_RUNS_PERCENT: u64 = 40;
 const WAL_PERCENT: u64 = 30;
-/// A store has at least so many tables, so that a compaction needs the room of only a small part of it.
+/// A store has at least this many tables, so that a compaction needs the room of only a small part of it.
 const TABLES_MIN: u64 = 32;
-/// With little memory, tables grow with the store once it has so many.
+/// With little memory, tables grow with the store once it has this many.
 const TABLES_USUAL: u64 = 1024;
 /// A memtable that is larger than a file takes at most the free space divided by this.
 const FREE_SPACE_SHARE: u64 = 32;
@@ -37,14 +37,14 @@ pub(super) struct Sizes {
     pub(super) memtable: u64,
     /// The largest file that the engine should write.
     pub(super) file_max: u64,
-    /// The WAL and overwritten records may take so much of the disk, however small the store is.
+    /// The bytes of the disk that the WAL and overwritten records may take, however small the store is.
     pub(super) allowance: u64,
     pub(super) block_cache: u64,
     /// The record cache, until the owner sets its size.
     pub(super) cache: u64,
 }
 
-/// The bytes for copies of hot records in a process with so much memory: the engine's share without its other buffers.
+/// The bytes for copies of hot records in a process with `memory` bytes: the engine's share without its other buffers.
 #[must_use]
 pub fn record_cache_share(memory: u64) -> u64 {
     let part = memory / MEMORY_PARTS;
@@ -52,7 +52,7 @@ pub fn record_cache_share(memory: u64) -> u64 {
 }
 
 impl Sizes {
-    /// The sizes for so many bytes of memory, and for a disk with this default reserve.
+    /// The sizes for `memory` bytes of memory, and for a disk with this default reserve.
     pub(super) fn of(memory: Option<u64>, reserve: Option<u64>) -> Self {
         let memory = memory.unwrap_or(MEMORY_PARTS * FILE_BYTES_MAX);
         let reserve = reserve.unwrap_or(u64::MAX);
@@ -68,7 +68,7 @@ impl Sizes {
         }
     }
 
-    /// The size of a memtable at so much free space. It shrinks as the disk fills, until its flush fits into the reserve.
+    /// The size of a memtable when the disk has `free` bytes left. It shrinks as the disk fills, until its flush fits into the reserve.
     pub(super) fn memtable_at(&self, free: u64) -> u64 {
         self.memtable.min(self.file_max.max(free / FREE_SPACE_SHARE))
     }

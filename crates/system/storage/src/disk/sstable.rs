@@ -27,7 +27,7 @@ pub const VALUES: &str = "values";
 pub(super) const DAMAGED: &[u8] = &[0];
 /// The library ends a block of records at this size.
 const BLOCK_BYTES: u64 = 4096;
-/// A block of the index has room for at least so many keys. The last key of each stays in memory while the table is open.
+/// A block of the index has room for at least this many keys. The last key of each stays in memory while the table is open.
 const INDEX_BLOCK_KEYS_MIN: usize = 16;
 /// The bytes that a record takes in a table besides its key and its value, at most.
 const RECORD_OVERHEAD_BYTES: u64 = 16;

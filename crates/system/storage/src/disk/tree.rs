@@ -31,7 +31,7 @@ use writer::WriterState;
 
 mod writer;
 
-/// From so many times its size on, a memtable grows with the root of the time, up to twice its size after [`THROTTLE_TIME`].
+/// From this multiple of its size on, a memtable grows with the root of the time, up to twice its size after [`THROTTLE_TIME`].
 const THROTTLED_FROM: f64 = 1.4;
 const THROTTLE_TIME: Duration = Duration::from_secs(30);
 /// Large values gain nothing from a large memtable, so this many bytes of them trigger a flush.

@@ -6,8 +6,9 @@ use slipring_model::{BucketId, Position, planted};
 
 use crate::RecordKey;
 
-/// The simulated memtable is flushed after so many unlogged batches, or with so many batches behind the first of them.
+/// The simulated memtable is flushed after this many unlogged batches.
 const UNLOGGED_MAX: usize = 12;
+/// The simulated memtable is also flushed with this many batches behind the first unlogged one.
 const BATCHES_MAX: usize = 4096;
 
 /// The key of a record, owned.

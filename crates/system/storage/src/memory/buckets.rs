@@ -13,7 +13,7 @@ use super::shard::Shard;
 /// A shard holds the positions with the same top bits.
 pub(super) const SHARD_BITS: u8 = 12;
 
-/// So many shards are allocated together. All shards of a bucket take 500 kB, and the log of a strong bucket needs only one.
+/// The number of shards that are allocated together. All shards of a bucket take 500 kB, and the log of a strong bucket needs only one.
 pub(super) const GROUP_SHARDS: usize = 32;
 const GROUPS: usize = (1 << SHARD_BITS) / GROUP_SHARDS;
 

@@ -5,7 +5,7 @@ use branches::prefetch_read_data;
 /// The usual size of a line of the processor's cache.
 const LINE_BYTES: usize = 64;
 
-/// Loads so many lines of the cache, from the begin of `data` on. They may end behind it.
+/// Loads the given number of cache lines, from the start of `data` on. They may end behind it.
 #[inline]
 pub(super) fn hint<T: ?Sized>(data: &T, lines: usize) {
     let begin = std::ptr::from_ref(data).cast::<u8>();

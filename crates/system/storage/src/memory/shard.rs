@@ -19,9 +19,9 @@ use super::key::Key;
 
 /// A run with more records is split in two, so that an insertion moves few bytes.
 const RUN_RECORDS_MAX: usize = 384;
-/// A lookup compares so many positions around the computed index. It needs no branch for that.
+/// A lookup compares this many positions around the computed index. It needs no branch for that.
 const WINDOW: usize = 8;
-/// After so many windows without the position, a binary search follows.
+/// After this many windows without the position, a binary search follows.
 const WINDOWS_MAX: usize = 3;
 /// A full run grows by its length divided by this.
 const GROWTH_SHARE: usize = 8;

@@ -16,7 +16,7 @@ use crate::{Error, RecordKey, Write};
 
 /// The most records that a write scans near its key.
 const SCANNED_RECORDS_MAX: usize = 256;
-/// Once a batch has grown a pack to so many records, its other new records go to their own places at once.
+/// Once a batch has grown a pack to this many records, its other new records go to their own places at once.
 const GROWN_RECORDS_MAX: usize = 4 * MEMBERS_MAX;
 
 /// Applies a batch to the inner engine.

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const MIB: u64 = 1024 * 1024;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A file system of so many MiB. These tests need the permission to mount one.
+/// A file system of a chosen size in MiB. These tests need the permission to mount one.
 struct Disk {
     folder: TempDir,
 }

@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep};
 use crate::link::Link;
 use crate::transport::Inbox;
 
-/// With so many unhandled bytes, the connection reads no more. The peer's credit limits the number of messages.
+/// Once this many bytes are unhandled, the connection reads no more. The peer's credit limits the number of messages.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 const BYTES_PER_SECOND_MIN: usize = 1024 * 1024;
-/// After handling messages for so long, a task lets their answers leave.
+/// After handling messages for this long, a task lets their answers leave.
 pub(super) const TIME_SLICE: Duration = Duration::from_millis(20);
 /// The pause between two time slices. After a mere yield, the runtime might not look at its sockets and timers.
 pub(super) const SLICE_PAUSE: Duration = Duration::from_millis(1);

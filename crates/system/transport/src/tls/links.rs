@@ -30,7 +30,7 @@ pub(super) const OPENING: &[u8] = b"slipring link 1";
 const QUESTIONS_MAX: usize = 64;
 /// The most frames that wait for the socket.
 const QUEUED_MAX: usize = 4;
-/// A link without a question for so long is closed, because its other end may be gone.
+/// A link without a question for this long is closed, because its other end may be gone.
 const IDLE: Duration = Duration::from_secs(30);
 /// That time for a member of the federation, which may wait for a comparison, or send a large value on a slow line.
 const TRUSTED_IDLE: Duration = Duration::from_secs(900);

@@ -67,7 +67,7 @@ pub(super) struct Seat {
 pub(super) struct Pass(u64);
 
 impl Lobby {
-    /// A lobby for at most so many guests, but at least one.
+    /// A lobby for at most `guests_max` guests, but at least one.
     pub(super) fn new(guests_max: usize) -> Self {
         let guests_max = guests_max.max(1);
         Self(Mutex::new(Guests { guests_max, knows_members: false, last: 0, present: BTreeMap::new() }))
@@ -78,7 +78,7 @@ impl Lobby {
         self.0.lock().knows_members = true;
     }
 
-    /// Admits a connection for so long.
+    /// Admits a connection for the duration `stays`.
     pub(super) fn enter(&self, source: String, stays: Duration) -> (Pass, Arc<Seat>) {
         let mut guests = self.0.lock();
         if guests.present.len() >= guests.guests_max

@@ -21,7 +21,7 @@ use crate::link::{Link, PIECE_BYTES};
 
 /// The most reads before answers are sent.
 const READS_AT_ONCE: u8 = 8;
-/// A handler may block for so many times the permitted silence. Then a new connection brings a new task for the backlog.
+/// A handler may block for this many times the permitted silence. Then a new connection brings a new task for the backlog.
 const STUCK_SILENCES: u32 = 5;
 const PAUSED: &str = "this node was paused";
 

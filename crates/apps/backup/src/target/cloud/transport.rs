@@ -37,7 +37,7 @@ use super::{AnyError, causes, chain};
 const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
 /// An upload shows its progress in pieces of this size.
 const PIECE_BYTES: usize = 16 * 1024;
-/// The buffers of the system take up to so many bytes of an upload at once, and hide their progress.
+/// The buffers of the system take up to this many bytes of an upload at once, and hide their progress.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
 /// Each such amount of buffered bytes may take the time limit once more.
 const BUFFERED_BYTES_PER_LIMIT: usize = 1 << 20;

@@ -21,7 +21,7 @@ use slipring_node::accounts::{Right, check_add};
 
 use super::{described, failure, find, no_bucket};
 
-/// An upload without a byte for so long has stalled.
+/// An upload has stalled if no byte arrives for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize)]

@@ -37,13 +37,13 @@ const PART_BYTES: u64 = 64 * 1024 * 1024;
 const PARTS_MAX: u64 = 64;
 /// The least change of the limit if other buckets need the memory, or leave some.
 const STEP_BYTES: u64 = 64 * 1024;
-/// When the limit rises, each part gets room for so many more records. With few keys, the parts are very uneven.
+/// When the limit rises, each part gets room for this many more records. With few keys, the parts are very uneven.
 const SPARE_RECORDS: u64 = 10;
 /// The most memory that a cache gives up at once for other buckets. It takes some milliseconds to remove the keys.
 const SHRUNK_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// One request removes so many of the keys that were given up, or a quarter of them if these are more.
+/// One request removes this many of the keys that were given up, or a quarter of them if these are more.
 const KEYS_AT_ONCE: usize = 64;
-/// One request removes at most so many records of one key.
+/// The most records of one key that one request removes.
 const RECORDS_AT_ONCE: usize = 2048;
 /// The records of one write to the engine. The buffers for more would grow through the allocator's large size classes, and each of
 /// these touches a new huge page.

@@ -126,7 +126,7 @@ impl QuorumReplica {
                 != Some(true))
     }
 
-    /// Whether this copy of a key has more than so many cells.
+    /// Whether this copy of a key has more than `count` cells.
     ///
     /// # Errors
     /// The engine has failed.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use slipring_model::limits;
 use tokio::sync::Notify;
 
-/// With so many bytes waiting for one worker, further notes are dropped. The last one may exceed it, so any cell fits.
+/// Once this many bytes wait for one worker, further notes are dropped. The last one may exceed it, so any cell fits.
 const BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
 /// The memory of a note besides its bytes.
 const NOTE_BYTES: usize = 64;

@@ -15,8 +15,9 @@ use crate::bucket::records::indexes::{Indexes, KeyIndex};
 use crate::bucket::{Partition, QuorumReplica, RecordStore, decode};
 use crate::failure::stored;
 
-/// The summaries of all buckets have at most this share of the node's memory, and at most so many bytes.
+/// The summaries of all buckets take at most the node's memory divided by this.
 const MEMORY_SHARE: u64 = 8;
+/// The most bytes that the summaries of all buckets take.
 const BYTES_MAX: u64 = 1 << 30;
 /// A key with fewer cells is read again for each request.
 const SMALL_CELLS: usize = 32;

@@ -24,8 +24,9 @@ use crate::bucket::{CellAddress, Executed, Locked, QuorumReplica, Refusal};
 
 /// The most items in a batch. Other requests on their partitions wait for all of them.
 const BATCH_ITEMS_MAX: usize = 32;
-/// A batch ends once it has so many changes, or so many bytes.
+/// The number of changes at which a batch ends.
 const BATCH_CHANGES: usize = 256;
+/// The bytes at which a batch ends.
 const BATCH_BYTES: usize = 128 * 1024;
 /// A header and a few members.
 const USUAL_TRANSACTION_CHANGES: usize = 4;

@@ -23,11 +23,11 @@ use super::shards::is_flushed;
 use crate::bucket::{Partition, RecordStore};
 use crate::budget::PIECE_RECORDS;
 
-/// A bucket remembers one expiry time for so many bytes of the process's memory.
+/// The bytes of the process's memory for each expiry time that a bucket remembers.
 const BYTES_PER_END: u64 = 2048;
 /// The most expiry times that a bucket remembers.
 const ENDS_MAX: usize = 1 << 20;
-/// A partition borrows and returns the room for so many entries at once.
+/// A partition borrows and returns the room for this many entries at once.
 const LOAN_ENDS: usize = 64;
 
 /// The number of entries that a bucket remembers in this process.

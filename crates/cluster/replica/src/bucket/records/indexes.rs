@@ -27,7 +27,7 @@ pub use order::first_of;
 
 /// The content of an index. An error drops it.
 pub(crate) trait KeyIndex {
-    /// A piece of the key ends after so many bytes.
+    /// The bytes at which a piece of the key ends.
     const PIECE_BYTES: usize = SCAN_PIECE_BYTES;
 
     /// Whether the index needs the stored cells of its key.

@@ -16,9 +16,9 @@ use crate::bucket::quorum::eviction::size;
 
 /// The approximate bytes that a new record takes in addition to its key and value.
 const RECORD_BYTES: usize = 72;
-/// A deletion may add so many bytes to the values that stay, for longer counters or a deadline.
+/// A deletion may add this many bytes to the values that stay, for longer counters or a deadline.
 const DELETION_GROWTH_MAX: i64 = 128;
-/// A record with the same value may grow by so many bytes, because its revision has more digits.
+/// A record with the same value may grow by this many bytes, because its revision has more digits.
 const REVISION_GROWTH_MAX: i64 = 8;
 /// Consumers that add bytes leave the disk's reserve divided by this to deletions.
 const DELETION_SHARE: u64 = 8;

@@ -15,9 +15,9 @@ use super::shards::is_flushed;
 use crate::bucket::RecordStore;
 use crate::failure::{is_damage, stored};
 
-/// A page ends once it has so many bytes.
+/// The bytes at which a page ends.
 const PAGE_BYTES: usize = 512 * 1024;
-/// A record that a skim has left unread counts as so many bytes, because the caller may read it next.
+/// A record that a skim has left unread counts as this many bytes, because the caller may read it next.
 const UNREAD_BYTES: usize = 64 * 1024;
 /// The spaces with the records of keys.
 pub(crate) const WITHOUT_PAGES: &[RecordSpace] = &[RecordSpace::Keys, RecordSpace::Cells];
@@ -33,7 +33,7 @@ pub struct ShardPage {
     pub next: Option<Position>,
 }
 
-/// A piece of a scan is full at so many records, or so many bytes of names and records.
+/// The limits of a piece of a scan: the number of records, and the bytes of names and records. It is full at either limit.
 #[derive(Clone, Copy)]
 pub(crate) struct PieceSize {
     pub(crate) records: usize,
@@ -205,7 +205,7 @@ impl RecordStore {
         Ok((has_member || !has_damage && visited < records_max).then_some(has_member))
     }
 
-    /// The first records of a range, about so many. Records on one position stay on one page.
+    /// The first records of a range, about `records` of them. Records on one position stay on one page.
     ///
     /// # Errors
     /// `Corrupt`: one of them is damaged.

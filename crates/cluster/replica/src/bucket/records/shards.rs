@@ -146,7 +146,7 @@ impl RecordStore {
         tables.try_for_each(|table| table.checkpoint()).map_err(stored)
     }
 
-    /// Notes that the replica of a shard opens, in a bucket with so many shards, and reads its flush mark.
+    /// Notes that the replica of a shard opens, in a bucket with `shards` shards, and reads its flush mark.
     ///
     /// # Errors
     /// The engine cannot be read.

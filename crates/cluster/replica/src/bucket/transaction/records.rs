@@ -26,7 +26,7 @@ pub(in crate::bucket) struct Touched {
     pub(in crate::bucket) difference: Option<Difference>,
 }
 
-/// Runs work on so many records. If it takes long, other threads run the tasks of this one.
+/// Runs work on `count` records. If it takes long, other threads run the tasks of this one.
 #[inline]
 pub(in crate::bucket) fn run_for_records<R>(count: usize, work: impl FnOnce() -> R) -> R {
     const MANY_RECORDS: usize = 4096;

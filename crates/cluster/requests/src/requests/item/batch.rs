@@ -16,7 +16,7 @@ use crate::operation::no_room_for_answer;
 
 /// The bytes of the items, or of their responses, after which a forwarded job ends.
 pub(crate) const JOB_BYTES: usize = 1024 * 1024;
-/// No write follows so many bytes of responses in a forwarded job, because the write's receipt must contain them.
+/// No write follows this many bytes of responses in a forwarded job, because the write's receipt must contain them.
 pub(crate) const RECEIPT_BYTES: usize = 64 * 1024;
 
 /// A batch of commands in a pipeline.

@@ -21,7 +21,7 @@ use crate::operation::{Channel, Operation, Recipient, Steps, after_run};
 use crate::requests::Requests;
 use crate::requests::transactor::{Progress, ShardTransactor, Site};
 
-/// So many steps take some milliseconds.
+/// The number of steps from which a transaction counts as large. They take some milliseconds.
 const MANY_STEPS: usize = 1000;
 
 /// A transaction in a pipeline.

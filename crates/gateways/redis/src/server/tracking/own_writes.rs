@@ -13,7 +13,7 @@ use crate::executor::effects::{Effect, Stored};
 /// The most memory for the keys of all clients, and the most waiting changes and effects of one key.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 const WAITING_MAX: usize = 1024;
-/// An effect waits through so many sweeps. A node without a copy of the key never sees the change.
+/// An effect waits through this many sweeps. A node without a copy of the key never sees the change.
 const SWEEPS_MAX: u8 = 2;
 
 #[derive(Default)]

@@ -13,7 +13,7 @@ const STRONG: BucketId = BucketId(2);
 const FIXED: ShardChange = ShardChange::Set { shard_bytes: None, expected_epoch: None };
 const AUTO: ShardChange = ShardChange::Set { shard_bytes: Some(1 << 20), expected_epoch: None };
 
-/// A cluster in three zones, and so many buckets with one shard and `shards=auto`.
+/// A cluster in three zones, and the given number of buckets with one shard and `shards=auto`.
 fn cluster(nodes: u8, buckets: u32) -> Layout {
     let member = |byte: u8| NodeEntry {
         versions: Versions { oldest: 13, newest: 14 },

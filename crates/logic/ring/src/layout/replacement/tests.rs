@@ -9,7 +9,7 @@ use super::*;
 /// The node that joins as a spare, unlike any other in zone and weight.
 const SPARE: u8 = 100;
 
-/// A layout of so many nodes in so many zones, with different weights on request, and a spare. Nothing moves.
+/// A layout with the given numbers of nodes and zones, with different weights on request, and a spare. Nothing moves.
 fn with_spare(nodes: u8, zones: u8, is_uneven: bool) -> Layout {
     let weight = |byte: u8| if is_uneven { 60 + 35 * u32::from(byte % 4) } else { 100 };
     let member = |byte: u8| {

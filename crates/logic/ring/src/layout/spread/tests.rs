@@ -13,7 +13,7 @@ use crate::layout::{
 const DEFAULT: BucketId = BucketId(0);
 const CACHE: BucketId = BucketId(1);
 
-/// A layout of so many nodes that all support the newest version. Nothing moves.
+/// A layout of the given number of nodes that all support the newest version. Nothing moves.
 fn of(nodes: u8) -> Layout {
     let mut layout = founded();
     layout.nodes.values_mut().for_each(|entry| entry.versions = Versions { oldest: 3, newest: 4 });

@@ -173,7 +173,7 @@ impl Pages<'_> {
         Ok(Some(Value::Stream(stream)))
     }
 
-    /// The reply for so many elements as fit. `None` if the key is gone, or has another type.
+    /// The reply for as many elements as fit. `None` if the key is gone, or has another type.
     fn page(&mut self, command: impl Fn(usize) -> Command) -> anyhow::Result<Option<Reply>> {
         loop {
             match self.server.try_ask(self.database, command(self.count))? {

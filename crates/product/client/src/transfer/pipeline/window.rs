@@ -67,7 +67,7 @@ impl Window {
         self.run_until(0)
     }
 
-    /// Sends all steps, and waits until at most so many batches are left.
+    /// Sends all steps, and waits until at most the given number of batches are left.
     fn run_until(&mut self, batches: usize) -> anyhow::Result<()> {
         while let Err(error) = self.attempt(batches) {
             (self.sent, self.unsent_bytes) = (0, self.queued_bytes);

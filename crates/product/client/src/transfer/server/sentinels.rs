@@ -12,7 +12,7 @@ use crate::connection::Reply;
 
 /// The time limit for one Sentinel. The import copies nothing meanwhile.
 const ASK_TIME_MAX: Duration = Duration::from_secs(2);
-/// A Sentinel that has failed is not asked for so long, unless no other one answers.
+/// A Sentinel that has failed is not asked for this long, unless no other one answers.
 const BACKOFF: Duration = Duration::from_secs(10);
 const SENTINELS_MAX: usize = 16;
 

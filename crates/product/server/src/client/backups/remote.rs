@@ -9,7 +9,7 @@ use slipring_model::{Error, ErrorKind};
 use crate::client::members::Members;
 use crate::client::{Answer, Client};
 
-/// A step is repeated for so many time limits of a request.
+/// A step is repeated for this many request timeouts.
 const PATIENCE_LIMITS: u32 = 2;
 
 pub(super) struct Remote<'c> {

@@ -17,7 +17,7 @@ const PATH: &str = "/v1/backups/rewind";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time limit for a plan, and for a switch.
 const STEP_TIMEOUT: Duration = Duration::from_secs(150);
-/// The command follows a rewind for so long while no member answers.
+/// The command follows a rewind for this long while no member answers.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Args)]

@@ -10,7 +10,7 @@ use slipring_node::backup_schedule::Window;
 use super::window;
 use crate::client::{Client, at, plain, time};
 
-/// Without a schedule, a backup is too old after so many milliseconds, as for the alert `SlipringBackupOld`.
+/// Without a schedule, a backup is too old after this many milliseconds, as for the alert `SlipringBackupOld`.
 const UNSCHEDULED_AGE_MS_MAX: u64 = 2 * 86_400_000;
 
 /// Sets the schedule, and warns of the nodes that have not tried it, and of a target inside the cluster.

@@ -14,7 +14,7 @@ use crate::seal::Seal;
 use crate::{Error, RecordKey};
 
 const OPEN_FILES_MAX: usize = 4;
-/// A file counts for at least so many bytes, so that tiny files are merged too.
+/// A file counts for at least this many bytes, so that tiny files are merged too.
 const FILE_BYTES_MIN: u64 = 64 * 1024;
 const COPY_BUFFER_BYTES: usize = 256 * 1024;
 

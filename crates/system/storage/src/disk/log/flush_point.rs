@@ -14,7 +14,7 @@ pub(in crate::disk) struct FlushPoint {
 }
 
 impl FlushPoint {
-    /// The point after so many batches that precede all segments.
+    /// The point after the given number of batches that precede all segments.
     pub(in crate::disk) fn after(batches: u64) -> Self {
         Self { last: batches, ..Self::default() }
     }

@@ -11,7 +11,7 @@ use super::frame::end_marker;
 use crate::Error;
 
 pub(super) const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
-/// A segment has so many times the bytes that were written to the last one when it was ordered.
+/// A segment has this many times the bytes that were written to the last one when it was ordered.
 const GROWTH: u64 = 8;
 /// Zeros are written page by page. Larger writes get larger pages in the system's cache, which make each sync dearer.
 const PAGE: [u8; 4096] = [0; 4096];

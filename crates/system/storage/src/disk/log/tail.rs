@@ -9,7 +9,7 @@ use super::supply::{Demand, Prepared, SEGMENT_BYTES_MIN};
 use crate::Error;
 use crate::mark::BucketSet;
 
-/// Writing ahead doubles the bytes that the disk gets. That pays only with a sync for every so many bytes.
+/// Writing ahead doubles the bytes that the disk gets. That pays only with a sync for every this many bytes.
 const BYTES_PER_SYNC_MAX: u64 = 128 * 1024;
 
 pub(super) struct Tail {

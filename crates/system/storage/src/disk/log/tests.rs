@@ -15,7 +15,7 @@ use super::*;
 const SEGMENT_BYTES: u64 = 8192;
 const LAST: RecordKey<'_> = RecordKey { bucket: BucketId(0), position: Position(0), key: b"last" };
 const RELEASED: RecordKey<'_> = RecordKey { bucket: BucketId(0), position: Position(1), key: b"released" };
-/// One in so many entries is never released, as if it belonged to a quiet shard.
+/// One in this many entries is never released, as if it belonged to a quiet shard.
 const QUIET_EVERY: u64 = 20;
 
 type Records = BTreeMap<index::Place, Vec<u8>>;

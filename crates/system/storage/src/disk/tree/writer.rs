@@ -21,7 +21,7 @@ use crate::disk::sstable::{Sstable, TableFolder};
 use crate::disk::store::Store;
 use crate::disk::version::Version;
 
-/// The WAL may grow by so many memtables during a step.
+/// The WAL may grow by this many memtables during a step.
 const WAL_MEMTABLES: u64 = 2;
 /// After a change, the writer waits briefly for the readers of the previous view, so that its files can be removed.
 const READER_BACKOFF: Backoff = Backoff::new(Duration::from_micros(100), Duration::from_millis(8));

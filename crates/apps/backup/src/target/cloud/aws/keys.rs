@@ -34,7 +34,7 @@ use crate::target::cloud::{causes, variable};
 
 /// A temporary key is renewed this long before it expires, which leaves time for the retries of a request.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
-/// A source may take so many time limits: one for each of the SDK's three attempts, and one for the pauses between them.
+/// A source may take this many time limits: one for each of the SDK's three attempts, and one for the pauses between them.
 const LIMITS_PER_SOURCE: u32 = 4;
 
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use slipring_storage::hint_all;
 
 /// The ghosts of each kind had the limit divided by this.
 const GHOST_SHARE: u64 = 10;
-/// A request for a ghost changes the share of new keys by so many times its size.
+/// A request for a ghost changes the share of new keys by this many times its size.
 const STEP: u64 = 2;
-/// A hot key is stale if the cache took so many times its number of keys since the last use. The load has changed then, and
+/// A hot key is stale if the cache took this many times its number of keys since the last use. The load has changed then, and
 /// the ghosts may not show it: new keys are needed long after they went.
 const STALE_TURNS: u64 = 3;
 /// A hot key keeps its place until the cache took its number of keys divided by this. So most reads change nothing.
@@ -325,7 +325,7 @@ mod tests {
         (0..STEPS).map(|step| Request::Fetch((10.0 * KEYS as f64).powf(random(step, 0)) as u64)).collect()
     }
 
-    /// Each step writes a key, and then reads keys that are so many steps old.
+    /// Each step writes a key, and then reads keys that are this many steps old.
     fn recent(reads: u64, read: impl Fn(u64) -> Request, age: impl Fn(f64) -> f64) -> Vec<Request> {
         let step = |key: u64| {
             let older = (0..reads).map(|turn| read(key - (age(random(key, turn)) * KEYS as f64) as u64));

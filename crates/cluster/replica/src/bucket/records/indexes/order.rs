@@ -15,7 +15,7 @@ use super::{KeyIndex, Partition, RecordStore, decode};
 /// The most keys, and the most cells, that a bucket keeps in order.
 const KEYS_MAX: usize = 1024;
 const CELLS_MAX: usize = 2_000_000;
-/// With little memory, a bucket keeps one cell for so many bytes of it.
+/// With little memory: the bytes of memory for each cell that a bucket keeps.
 const BYTES_PER_CELL: u64 = 512;
 /// The most bytes of places in one answer. The last place may exceed it.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;

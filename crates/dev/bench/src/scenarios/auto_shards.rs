@@ -9,7 +9,10 @@ use serde_json::Value;
 use super::jobs::Framework;
 use crate::figures::{CPU, ERRORS, Figures, RATE, Spread};
 use crate::measure::{Shape, fill, join, settle, timed_load, while_repeating};
-use crate::nodes::{bucket, is_at_rest, metric, wait_until_over, wait_until_settled};
+use crate::nodes::{
+    bucket, has_all_voters, is_at_rest, is_settled, metric, wait_until_over, wait_until_settled,
+};
+use crate::processes::retry;
 use crate::protocol::{Operation, Protocol};
 use crate::setup::Size;
 use crate::system::Server;
@@ -142,21 +145,39 @@ fn add_jobs(figures: &mut Figures, step: &str, server: &Server, size: Size) -> R
     Ok(())
 }
 
-/// The time in which a new node takes over the replica of a drained one.
-pub(crate) fn move_of_replica(server: &mut Server, size: Size) -> Result<Figures> {
+/// The time in which a new node takes over the replica of a drained one, and then the time to refill that replica after its loss.
+pub(crate) fn move_and_refill(server: &mut Server, size: Size) -> Result<Figures> {
     server.command(&["bucket", "set", "default", "--set", "shards=1"])?;
     fill(server, LARGE_VALUE, 1, size.keys)?;
     settle(server)?;
     let status = bucket(server.first_node()?, "default")?;
     let bytes = status.pointer("/shards/0/bytes").and_then(Value::as_f64).context("a shard has a size")?;
-    let began = Instant::now();
-    server.add_node()?;
-    server.command(&["drain", &server.nodes.get(1).context("the row has three nodes")?.peer])?;
-    wait_until_settled(&server.nodes)?;
-    let seconds = began.elapsed().as_secs_f64();
     let mut figures = Figures::default();
     figures.add("size, MB", bytes / 1e6);
-    figures.add("time, s", seconds);
-    figures.add("MB/s", bytes / 1e6 / seconds);
+    let mut add_time = |step: &str, began: Instant| {
+        let seconds = began.elapsed().as_secs_f64();
+        figures.add(format!("{step}, s"), seconds);
+        figures.add(format!("{step}, MB/s"), bytes / 1e6 / seconds);
+    };
+
+    let drained = server.nodes.get(1).context("the row has three nodes")?.peer.clone();
+    let began = Instant::now();
+    server.add_node()?;
+    server.command(&["drain", &drained])?;
+    wait_until_settled(&server.nodes)?;
+    add_time("move", began);
+
+    // The drained node must have removed its former replica, or that work would count as part of the refill.
+    server.command(&["restore", &drained])?;
+    wait_until_settled(&server.nodes)?;
+    wait_until_over(|| server.processes.are_idle())?;
+    let lost = server.nodes.pop().context("a node has joined")?;
+    server.processes.stop_last()?;
+    retry(|| server.command(&["remove", "--lost", &lost.peer]))?;
+    let began = Instant::now();
+    wait_until_over(|| {
+        Ok(is_settled(&server.nodes)? && has_all_voters(server.first_node()?, "default", 1, 3)?)
+    })?;
+    add_time("refill", began);
     Ok(figures)
 }

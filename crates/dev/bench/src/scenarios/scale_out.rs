@@ -3,27 +3,36 @@
 use anyhow::Result;
 use serde_json::Value;
 
-use crate::figures::{CPU, Figures};
+use crate::figures::{CPU, ERRORS, Figures};
 use crate::load::CONNECTIONS;
-use crate::measure::{PIPELINED, fill, timed_load};
+use crate::measure::{PIPELINED, Shape, fill, timed_load};
 use crate::processes::Times;
 use crate::protocol::Operation;
 use crate::setup::Size;
 use crate::system::{Server, disk_bytes};
 
+/// With few clients, each of many nodes syncs and sends for one pipeline at a time. These keep a queue at every node.
+const CROWDED: Shape = Shape { connections: 1_000, ..PIPELINED };
+
 pub(crate) fn measure(server: &mut Server, size: Size) -> Result<Figures> {
     fill(server, Operation::Set, CONNECTIONS, size.keys)?;
     let mut figures = Figures::default();
     figures.add("largest node, MB", largest_bytes(server)? / 1e6);
-    for (name, operation) in [("SET", Operation::Set), ("GET", Operation::Get)] {
+    for (name, operation, shape) in [
+        ("SET", Operation::Set, PIPELINED),
+        ("GET", Operation::Get, PIPELINED),
+        ("SET, 1,000 clients", Operation::Set, CROWDED),
+        ("GET, 1,000 clients", Operation::Get, CROWDED),
+    ] {
         let times = || server.processes.ids().map(|id| Times::of([id])).collect::<Result<Vec<_>>>();
         let before = times()?;
-        let load = timed_load(server, operation, PIPELINED, size)?;
+        let load = timed_load(server, operation, shape, size)?;
         let seconds = Vec::from_iter(times()?.iter().zip(&before).map(|(after, before)| after.since(before)));
         let share = seconds.iter().copied().fold(0.0, f64::max) / seconds.iter().sum::<f64>();
         let all = load.get(CPU).unwrap_or(f64::NAN);
         figures.add(format!("{name}: all nodes, µs/op"), all);
         figures.add(format!("{name}: busiest node, µs/op"), all * share);
+        figures.add(format!("{name}: {ERRORS}"), load.errors() as f64);
     }
     Ok(figures)
 }

@@ -65,9 +65,9 @@ fn automatic(table: &mut Table) {
     let group = Group::new("auto-growth", STRONG_3).long();
     let about = "BullMQ and Sidekiq beside sessions of 4 kB, while three nodes become six";
     table.add(group.keys(750_000), "jobs", about, auto_shards::jobs_while_growing);
-    let about = "a shard with values of 100 kB gets a replica on a new node";
+    let about = "a shard with values of 100 kB moves a replica to a new node, and refills it after its loss";
     for (name, keys) in [("move/1GB", 10_000), ("move/10GB", 100_000)] {
-        table.add(group.keys(keys), name, about, auto_shards::move_of_replica);
+        table.add(group.keys(keys), name, about, auto_shards::move_and_refill);
     }
 }
 

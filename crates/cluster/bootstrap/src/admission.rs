@@ -53,12 +53,17 @@ pub(crate) struct Descriptor {
 pub(crate) struct Admission {
     pub(crate) cluster: ClusterId,
     pub(crate) raft_id: u64,
-    #[serde(deserialize_with = "read_layout")]
+    #[serde(serialize_with = "write_layout", deserialize_with = "read_layout")]
     pub(crate) layout: Layout,
     /// The key that the founder created. `None` if operators set the cluster's secret on each node.
     pub(crate) cluster_key: Option<[u8; 32]>,
     /// The key that seals the seeds of the cluster's authorities.
     pub(crate) seal: Option<[u8; 32]>,
+}
+
+fn write_layout<S: serde::Serializer>(layout: &Layout, serializer: S) -> Result<S::Ok, S::Error> {
+    let json = serde_json::value::RawValue::from_string(layout.to_json());
+    json.map_err(serde::ser::Error::custom)?.serialize(serializer)
 }
 
 fn read_layout<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Layout, D::Error> {

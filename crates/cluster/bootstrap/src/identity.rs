@@ -213,7 +213,7 @@ impl Membership {
     /// The meta store cannot be read or written, or the identity in it is damaged.
     pub fn keep(self, meta: &MetaStore, layout: &Layout, keys: &SharedKeys) -> Result<(), StartError> {
         let bytes = self.to_bytes();
-        let layout = serde_json::to_vec(layout).expect("a layout is plain data");
+        let layout = layout.to_json().into_bytes();
         let mut kept = vec![(MEMBERSHIP, &bytes[..]), (ADMISSION, &layout)];
         kept.extend(keys.gossip.as_ref().map(|key| (CLUSTER_KEY, &key.0[..])));
         kept.extend(keys.seal.as_ref().map(|key| (SEAL, &key.0[..])));

@@ -210,6 +210,13 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// Its JSON form. Other crates call this, so that each need not compile an encoder of its own.
+    #[must_use]
+    #[inline(never)]
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a layout is plain data")
+    }
+
     /// The first layout of a cluster: one node, the buckets `default` and `cache`, `1 << bits` partitions.
     #[must_use]
     pub fn found(cluster: ClusterId, bits: u8, founder: (NodeId, NodeEntry)) -> Self {

@@ -6,7 +6,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::engine::encoding::decode;
+use crate::engine::encoding::decode_header;
 use crate::engine::error::Error;
 use crate::engine::lineage::Lineage;
 use crate::engine::machine::Machine;
@@ -24,7 +24,7 @@ pub fn group_of(request: &[u8]) -> Result<String, Error> {
     struct Address {
         group: String,
     }
-    decode::<Address>(request).map(|address| address.group).map_err(malformed)
+    decode_header::<Address>(request).map(|address| address.group).map_err(malformed)
 }
 
 pub(crate) fn malformed(error: String) -> Error {

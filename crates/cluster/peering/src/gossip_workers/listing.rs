@@ -94,6 +94,6 @@ async fn look_up_one(
 
 /// The facts about its layout that this node announces to other members.
 fn metadata(layout: &Layout, zone: Zone) -> Metadata {
-    let document = serde_json::to_vec(layout).expect("a layout is plain data");
+    let document = layout.to_json().into_bytes();
     Metadata { layout_epoch: layout.epoch(), layout_hash: xxh3_64(&document), zone }
 }

@@ -1,10 +1,12 @@
 //! Tables in binary forms: each node's id is written once, and replicas name it by its place in that list.
 //!
 //! A layout of 16,384 partitions names nodes many ten thousand times. Forms for people, as JSON, spell the ids out.
+//! The reader takes either shape, because the layout group reads its binary form by way of JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use serde::de::Error as _;
+use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use slipring_model::NodeId;
 
@@ -14,7 +16,7 @@ use super::table::{Holders, Move, Replica, Table};
 type Tables = BTreeMap<TableId, Table>;
 
 // Later fields need `#[serde(default)]`, here as in the types that these stand for.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize)]
 struct Packed {
     nodes: Vec<NodeId>,
     tables: BTreeMap<TableId, Vec<PackedHolders>>,
@@ -52,11 +54,38 @@ pub(super) fn serialize<S: Serializer>(tables: &Tables, serializer: S) -> Result
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tables, D::Error> {
-    if deserializer.is_human_readable() {
-        return Tables::deserialize(deserializer);
+    deserializer.deserialize_map(EitherShape)
+}
+
+/// Reads the fields of [`Packed`], or tables by their ids.
+struct EitherShape;
+
+impl<'de> Visitor<'de> for EitherShape {
+    type Value = Tables;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the tables of a layout")
     }
-    let packed = Packed::deserialize(deserializer)?;
-    unpack(packed).ok_or_else(|| D::Error::custom("a replica names a node that is not in the list"))
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Tables, A::Error> {
+        let mut plain = Tables::new();
+        let mut packed = Packed::default();
+        while let Some(key) = map.next_key::<String>()? {
+            match (key.as_str(), key.parse()) {
+                ("nodes", _) => packed.nodes = map.next_value()?,
+                ("tables", _) => packed.tables = map.next_value()?,
+                (_, Ok(id)) => {
+                    plain.insert(TableId(id), map.next_value()?);
+                }
+                (_, Err(_)) => {
+                    map.next_value::<IgnoredAny>()?;
+                }
+            }
+        }
+        let unlisted = || A::Error::custom("a replica names a node that is not in the list");
+        plain.extend(unpack(packed).ok_or_else(unlisted)?);
+        Ok(plain)
+    }
 }
 
 fn pack(tables: &Tables) -> Packed {
@@ -111,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_survive_a_binary_form() {
+    fn tables_survive_each_form() {
         let moving = Some(Move { replicas: vec![replica(3, 9), replica(1, 7)], session: 9 });
         let holders = |next| Holders { replicas: vec![replica(1, 7), replica(2, 8)], next, since: 4 };
         let tables =
@@ -121,6 +150,9 @@ mod tests {
             .expect("plain data");
         let mut reader = rmp_serde::Deserializer::from_read_ref(&bytes);
         assert_eq!(deserialize(&mut reader).expect("its own bytes"), tables);
+        for json in [serde_json::json!(tables), serde_json::json!(pack(&tables))] {
+            assert_eq!(deserialize(json).expect("its own text"), tables);
+        }
     }
 
     #[test]

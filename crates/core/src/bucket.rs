@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slipring_apps::KV;
@@ -12,6 +11,7 @@ use slipring_apps::txn::{self, Outcome, TXN, Txn};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::{BucketWatch, CallOptions, Internals, Watch, WatchCursor, Watched};
 use slipring_service::{IntoBytes, Service};
+use slipring_tasks::try_join_all;
 
 use crate::transaction::Transaction;
 

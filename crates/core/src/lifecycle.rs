@@ -5,12 +5,13 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_discovery::Discovery;
 use slipring_model::Error;
 use slipring_node::{Internals, Node};
 use slipring_storage::{DataDir, Engine};
+use slipring_tasks::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_logs::{Log, Logs};
 use slipring_model::{Error, ErrorKind, NodeId};
+use slipring_tasks::join_all;
 
 use crate::host::BlobHost;
 use crate::ledger::{CREDITS_LOG, Ledger, Round, Tally};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use slipring_catalog::{Actor, Id, Lifecycle, Request};
 use slipring_model::BucketId;
 use slipring_node::Internals;
+use slipring_tasks::join_all;
 
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;

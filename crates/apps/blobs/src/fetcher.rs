@@ -6,11 +6,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use slipring_catalog::erasure::Table;
 use slipring_catalog::{Coding, ExtentId};
 use slipring_model::{Error, ErrorKind};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 
 use crate::catalog::{Damage, Records};
 use crate::limits::{BATCH_STRIPES, PATIENCE, SHORT_PATIENCE};

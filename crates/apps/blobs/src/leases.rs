@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_catalog::{Id, Request};
 use slipring_model::BucketId;
+use slipring_tasks::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalog::Records;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_catalog::erasure::Member;
@@ -12,7 +11,7 @@ use slipring_catalog::{Catalog, ExtentId, ShardId};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId};
 use slipring_node::{Internals, Node};
 use slipring_service::Service;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use tokio::time::Instant;
 
 use crate::files::FileId;

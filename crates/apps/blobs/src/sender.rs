@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use slipring_catalog::erasure::{Encoder, Plan, Table};
 use slipring_catalog::{ExtentId, ShardId};
 use slipring_model::{Error, ErrorKind, NodeId};
+use slipring_tasks::join_all;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

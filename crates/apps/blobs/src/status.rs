@@ -1,10 +1,9 @@
 //! The state of the blobs, for people and for tools.
 
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_catalog::erasure::Code;
 use slipring_model::NodeId;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use std::collections::BTreeMap;
 
 use crate::holder::Usage;

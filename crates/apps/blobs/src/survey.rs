@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::join_all;
 use parking_lot::Mutex;
 use slipring_catalog::erasure::{EXTENT_BYTES, Health, Member};
 use slipring_catalog::{Extent, ExtentId, Request, ShardId, Totals};
 use slipring_model::{BucketId, Error, NodeId};
 use slipring_ring::NodeState;
+use slipring_tasks::join_all;
 use tokio::time::Instant;
 
 use crate::bucket::BlobBucket;

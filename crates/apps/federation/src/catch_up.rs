@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use slipring_model::Error;
 use slipring_names::acceptor::{Claim, Record};
 use slipring_names::{Member, Request, Response, Step};
+use slipring_tasks::join_all;
 
 use crate::federation::Federation;
 use crate::limits::BACKGROUND_NAMES_MAX;

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use slipring_model::Error;
 use slipring_names::Member;
 use slipring_names::acceptor::{Claim, RESERVED, Record};
-use slipring_tasks::coarse_sleep;
+use slipring_tasks::{coarse_sleep, join_all};
 use tokio::time::{Instant, timeout};
 
 use crate::federation::Federation;

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,7 +19,7 @@ use slipring_model::{BucketId, ClusterId, Error, ErrorKind, Position};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{Changed, Internals, Node, Watch, Watched};
 use slipring_ring::GROWTH_LEVEL;
-use slipring_tasks::{Boxed, run_for};
+use slipring_tasks::{Boxed, join_all, run_for, try_join_all};
 use tokio::time::sleep;
 
 use crate::journal::{Journal, JournalEntry};

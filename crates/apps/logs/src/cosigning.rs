@@ -5,14 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use slipring_federation::Witnesses;
 use slipring_logstore::tlog::{ConsistencyProof, SignedCheckpoint, VerifierKey};
 use slipring_logstore::{Answer, Query, Request};
 use slipring_model::{Error, ErrorKind};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use tokio::time::{sleep, timeout};
 
 use crate::limits::INTERVAL;

@@ -13,7 +13,7 @@ use slipring_peering::{NodeTrust, Peering, opens};
 use slipring_ring::{Command, Layout, NodeState, Proposal, SealedAuthority, TrustChange};
 use slipring_security::{Authority, Secret};
 use slipring_storage::MetaStore;
-use slipring_tasks::{Boxed, coarse_sleep};
+use slipring_tasks::{Boxed, coarse_sleep, join_all};
 use slipring_wire::WhichMembers;
 
 use crate::bootstrap::Bootstrap;
@@ -76,7 +76,7 @@ async fn all_follow(peering: &Peering, layout: &Layout) -> bool {
         **node != peering.own.id && entry.role.state != NodeState::Lost && peering.is_reachable(**node)
     });
     let asked = others.map(|(node, _)| peering.ask(*node, WhichMembers, ANSWER_TIMEOUT));
-    let told = futures::future::join_all(asked).await;
+    let told = join_all(asked).await;
     told.iter().all(|told| told.as_ref().is_ok_and(|told| told.epoch >= layout.epoch()))
 }
 

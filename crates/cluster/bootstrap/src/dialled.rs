@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_model::{Backoff, ClusterId, Moment, NodeId};
 use slipring_ring::{Layout, clone_id};
-use slipring_tasks::coarse_sleep;
+use slipring_tasks::{coarse_sleep, join_all};
 use slipring_wire::Hello;
 
 use crate::bootstrap::{Bootstrap, Protection};

@@ -14,7 +14,7 @@ use slipring_membership::founding::Standing;
 use slipring_model::{Backoff, NodeId, planted};
 use slipring_peering::{Peering, outdates};
 use slipring_ring::{Layout, NodeEntry, NodeState};
-use slipring_tasks::{Boxed, coarse_sleep};
+use slipring_tasks::{Boxed, coarse_sleep, join_all};
 use slipring_wire::{Members, WhichMembers};
 
 use crate::bootstrap::{Bootstrap, Protection};
@@ -93,7 +93,7 @@ async fn find_moved(bootstrap: &Bootstrap, group: &LayoutGroup, sources: &dyn Di
 /// Asks reachable members for the members in their layouts. Silent ones are left out.
 async fn reports_of(peering: &Peering, reached: &[NodeId]) -> Vec<(NodeId, Members)> {
     let asked = reached.iter().map(|node| peering.ask(*node, WhichMembers, ANSWER_TIMEOUT));
-    let answers = reached.iter().zip(futures::future::join_all(asked).await);
+    let answers = reached.iter().zip(join_all(asked).await);
     answers.filter_map(|(node, answer)| Some((*node, answer.ok()?))).collect()
 }
 

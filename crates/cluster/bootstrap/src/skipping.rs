@@ -13,7 +13,7 @@ use std::time::Duration;
 use slipring_discovery::Discovery;
 use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_ring::{Amendment, Layout, NodeState, Proposal, UpgradeEnd};
-use slipring_tasks::{Boxed, warn_limited};
+use slipring_tasks::{Boxed, join_all, warn_limited};
 
 use crate::bootstrap::Bootstrap;
 use crate::error::StartError;
@@ -120,7 +120,7 @@ impl Bootstrap {
             (node, self.introductions.greet(&address).await, address)
         });
         let mut members = Members::Upgraded;
-        for (node, greeting, address) in futures::future::join_all(greetings).await {
+        for (node, greeting, address) in join_all(greetings).await {
             let obstacle = match greeting {
                 Ok((hello, _)) if hello.node == *node && hello.versions.newest < own.versions.newest => {
                     format!("member {} at {address} still runs an earlier release", node.short())

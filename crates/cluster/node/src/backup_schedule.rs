@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_ring::{BackupChange, BackupSchedule, ScheduleOptions};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 
 use crate::backups::check_administrator;
 use crate::fences::Fencer;
@@ -237,7 +237,7 @@ async fn probe_members(node: &Node, schedule: &BackupSchedule) -> Result<Vec<Pro
         })
     });
     let mut problems = Vec::from_iter(unwritten);
-    for problem in futures::future::join_all(probes).await.into_iter().flatten() {
+    for problem in join_all(probes).await.into_iter().flatten() {
         if !problems.contains(&problem) {
             problems.push(problem);
         }

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::join_all;
 use slipring_accounts::{AUDIT, KeyUse, Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, record_name};
 use slipring_service::Cell;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use slipring_wire::{Inspect, ListConflicts, LostValue, Restore, Unanswered, Winner};
 
 use crate::node::Node;

@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, NodeId};
 use slipring_ring::{
     BackupChange, Change, Changes, Command, FailedBackup, Layout, NodeState, objection_of_copies,
 };
 use slipring_storage::CopyRecord;
-use slipring_tasks::{block_in_place, coarse_sleep, warn_limited};
+use slipring_tasks::{block_in_place, coarse_sleep, join_all, warn_limited};
 
 use crate::node::Node;
 use crate::running::Running;

@@ -3,12 +3,11 @@
 use std::fmt;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{KeyUse, Right, check};
 use slipring_model::{BucketId, Dot, Error, ErrorKind, Floors, NodeId, Position, limits};
 use slipring_service::{Cell, Content, Sibling};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use slipring_wire::{Inspect, Inspected};
 
 use crate::node::Node;

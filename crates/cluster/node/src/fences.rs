@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use slipring_model::{Backoff, BucketId, Error, ErrorKind, NodeId};
 use slipring_repair::RaisedFence;
 use slipring_ring::{Amendment, Applied, FenceChange, Layout, Proposal, Replica, Switch};
 use slipring_service::RedisReply;
-use slipring_tasks::{Boxed, block_in_place, coarse_sleep};
+use slipring_tasks::{Boxed, block_in_place, coarse_sleep, join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::application::Application;

@@ -1,9 +1,9 @@
 //! The keys that load a cluster: the most used and the largest. A caller sees only keys that it may list and read.
 
-use futures::future::join_all;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::{BucketId, Cursor, Error, NodeId};
 use slipring_requests::{HOT_KEYS_WINDOW, Region};
+use slipring_tasks::join_all;
 use slipring_wire::{HotKey, LargeKey, MeasuredKeys, SampleKeys, most_used};
 
 use crate::node::Node;

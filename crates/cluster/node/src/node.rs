@@ -16,7 +16,7 @@ use slipring_ring::{
     Addresses, Applied, Changes, Command, LabelChange, Layout, Spread, objection, objection_to_force,
 };
 use slipring_service::Service;
-use slipring_tasks::{Boxed, Opaque, block_in_place};
+use slipring_tasks::{Boxed, Opaque, block_in_place, join_all};
 use slipring_wire::Request;
 use tokio::sync::watch;
 
@@ -503,7 +503,7 @@ impl Node {
         let tell_peers = |request: Request| {
             let peers = view.layout.nodes().keys().filter(|node| **node != local.me);
             let replies = peers.map(|peer| peering.request(*peer, request.clone(), GOODBYE_PATIENCE));
-            futures::future::join_all(replies)
+            join_all(replies)
         };
         tell_peers(Request::Goodbye).await;
         // Peers have forwarded requests until they received the goodbye.

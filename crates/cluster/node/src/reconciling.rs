@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_bootstrap::return_secret;
 use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{BucketId, NodeId, planted};
@@ -17,7 +16,7 @@ use slipring_ring::{
     Amendment, Change, Changes, Command, GiveUp, GivenUp, Layout, MoveId, NodeChange, NodeEntry, NodeState,
     Proposal, SETTINGS_LEVEL, TableId,
 };
-use slipring_tasks::{Boxed, block_in_place, coarse_sleep, warn_limited};
+use slipring_tasks::{Boxed, block_in_place, coarse_sleep, join_all, warn_limited};
 use slipring_wire::{CountHeld, Reply, Request};
 use tokio::time::Instant;
 

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use slipring_model::bucket::{EngineKind, OnFull, SizeLimit};
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Room, StateKind};
 use slipring_ring::{Label, Rewind, RewindChange, RewindPlan, RewindStage, Switch};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, try_join_all};
 
 use crate::backups::check_administrator;
 use crate::conversions::{check_applications, is_converted};

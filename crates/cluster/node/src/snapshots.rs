@@ -3,11 +3,10 @@
 //! Invariant: a snapshot holds no log and delays no write. If it falls behind, it gets `Conflict`, and begins again.
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{Error, ErrorKind};
 use slipring_raft_host::ShardBackup;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, try_join_all};
 use slipring_wire::{LogMark, ShardedBucket, SnapshotStep};
 
 use crate::backups::encode;

@@ -5,14 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
 use slipring_replica::View;
 use slipring_ring::{Addresses, Layout, NodeState};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use slipring_wire::{BucketFigures, GroupPlace, OwnLoad, OwnShard, OwnStatus};
 
 use crate::bucket_figures;

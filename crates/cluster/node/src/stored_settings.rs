@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use serde_json::Value;
 use slipring_accounts::{Right, check};
 use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{Error, ErrorKind};
 use slipring_ring::{Amendment, NodeState, Proposal, SETTINGS_LEVEL, SettingValues};
-use slipring_tasks::{Boxed, coarse_sleep};
+use slipring_tasks::{Boxed, coarse_sleep, join_all};
 
 use crate::cluster_settings::{ClusterSettings, SettingStatus, required};
 use crate::history::Edit;

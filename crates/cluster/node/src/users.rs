@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::channels::{Inbox, Received};
 use crate::internals::Internals;
-use futures::future::join_all;
 use slipring_accounts::{
     Caller, DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, current_caller,
     is_redis_command, is_user_name, keeper,
@@ -16,7 +15,7 @@ use slipring_accounts::{
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_peering::MemberState;
 use slipring_ring::{Command, Keeper, NodeState, Record};
-use slipring_tasks::{Boxed, warn_limited};
+use slipring_tasks::{Boxed, join_all, warn_limited};
 use slipring_wire::WhichMembers;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use slipring_model::NodeId;
 use slipring_ring::{NodeEntry, NodeState};
-use slipring_tasks::{Boxed, coarse_sleep};
+use slipring_tasks::{Boxed, coarse_sleep, join_all};
 use slipring_wire::{Reply, Request};
 
 use crate::clocks::{ANSWER_TIMEOUT, Input};
@@ -26,7 +26,7 @@ pub fn run(peering: Arc<Peering>) -> Boxed<'static, ()> {
         loop {
             let round = if time.is_compared() { ROUNDS.0 } else { ROUNDS.1 };
             let questions = begin_round(&peering).into_iter().map(|peer| ask(&peering, peer));
-            tokio::join!(futures::future::join_all(questions), coarse_sleep(round));
+            tokio::join!(join_all(questions), coarse_sleep(round));
             if peering.starts.is_agreed() {
                 let since = *agreed_since.get_or_insert(time.now());
                 let patience = if time.judgement().is_disputed { DISPUTE_PATIENCE } else { PATIENCE };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use slipring_model::{NodeId, planted};
 use slipring_ring::{Layout, NodeEntry, NodeState};
+use slipring_tasks::join_all;
 use slipring_wire::{Hello, Members, WhichMembers};
 
 use crate::authority::Standing;
@@ -141,7 +142,7 @@ impl Peering {
                     && peering.is_reachable(**node)
             });
             let asked = others.map(|(node, _)| peering.ask(*node, WhichMembers, PATIENCE));
-            for told in futures::future::join_all(asked).await.into_iter().flatten() {
+            for told in join_all(asked).await.into_iter().flatten() {
                 peering.newer_members.note(told);
             }
             if let Some(layout) = peering.layout()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use prometheus_client::registry::Registry;
 use slipring_model::{Error, ErrorKind, Moment, NodeId};
 use slipring_ring::Layout;
-use slipring_tasks::{Boxed, Tasks, warn_limited};
+use slipring_tasks::{Boxed, Tasks, join_all, warn_limited};
 use slipring_transport::{SendError, Transport};
 use slipring_wire::{Message, OwnStatus, Question, Reply, Request, StoreRooms, Unanswered};
 use tokio::sync::watch;
@@ -179,7 +179,7 @@ impl Peering {
                 };
                 is_doubted.then_some(node)
             };
-            futures::future::join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+            join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
         })
     }
 

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_model::Error;
 use slipring_raft::PolledLog;
-use slipring_tasks::warn_limited;
+use slipring_tasks::{join_all, warn_limited};
 
 use crate::message::Body;
 use crate::queues::Event;

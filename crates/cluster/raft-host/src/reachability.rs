@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_model::NodeId;
 use slipring_raft::EntryId;
+use slipring_tasks::join_all;
 use slipring_wire::OwnShard;
 
 use crate::message::Body;

@@ -12,7 +12,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position};
@@ -20,7 +19,7 @@ use slipring_replica::View;
 use slipring_requests::{LocalNode, Pipeline, Requests, ShardLeaders, ShardRouter, check_resolved};
 use slipring_service::keyspace::Waiter;
 use slipring_storage::{RecordSpace, Unreadable};
-use slipring_tasks::{Boxed, warn_limited};
+use slipring_tasks::{Boxed, join_all, try_join_all, warn_limited};
 use slipring_wire::Packed;
 use tokio::sync::Notify;
 use tokio::time::sleep;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_model::{NodeId, Space, Together};
 use slipring_ring::GROWTH_LEVEL;
+use slipring_tasks::join_all;
 
 use crate::key_usage::SampledUsage;
 use crate::message::Body;

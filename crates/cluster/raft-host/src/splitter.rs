@@ -11,13 +11,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, NodeId, Position};
 use slipring_raft::EntryId;
 use slipring_replica::Class;
 use slipring_ring::{Amendment, Applied, Layout, Proposal, ShardChange, ShardWeight, SplitStage};
-use slipring_tasks::warn_limited;
+use slipring_tasks::{join_all, try_join_all, warn_limited};
 use slipring_wire::OwnShard;
 use tokio::time::sleep;
 
@@ -251,7 +250,7 @@ impl Splitter<'_> {
         &self,
         shard: &Shard,
         epoch: u64,
-        is_expected: impl Fn(Option<&(OwnShard, u64)>) -> bool + Copy,
+        is_expected: impl Fn(Option<&(OwnShard, u64)>) -> bool + Copy + Send,
     ) -> bool {
         let view = self.host.local.view();
         let holders = shard.id.holders(&view.layout).into_iter().flat_map(|holders| holders.target());

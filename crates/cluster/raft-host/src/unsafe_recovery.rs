@@ -9,11 +9,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use slipring_model::{Error, NodeId};
 use slipring_raft::{EntryId, Member};
 use slipring_replica::View;
 use slipring_ring::NodeState;
+use slipring_tasks::try_join_all;
 use slipring_wire::OwnShard;
 
 use crate::message::Body;

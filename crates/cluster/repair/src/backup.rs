@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::BoxFuture;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits, planted};
 use slipring_replica::{BucketView, CellAddress, Class, PIECE_RECORDS, Place, Refusal, View, keys_of};
 use slipring_requests::{LocalNode, silent_stand_ins};
 use slipring_service::SavedRecord;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all, try_join_all};
 use slipring_wire::{Load, Question, Save, SavedPage};
 use tokio::time::Instant;
 

@@ -11,12 +11,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::{BucketId, Error, NodeId, Position, record_name};
 use slipring_replica::{BucketView, Class, Place, View};
 use slipring_requests::LocalNode;
-use slipring_tasks::{coarse_sleep, warn_limited};
+use slipring_tasks::{coarse_sleep, join_all, warn_limited};
 use slipring_wire::{Fetch, Page, Pull};
 
 /// The interval between two searches for damage.

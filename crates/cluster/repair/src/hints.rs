@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use parking_lot::Mutex;
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, Error, NodeId, Position, Room, limits, planted};
@@ -19,7 +18,7 @@ use slipring_replica::{BucketView, Class, PIECE_RECORDS, View, is_damage, stored
 use slipring_replication::{HINTS, Hint};
 use slipring_requests::{HintSink, LocalNode};
 use slipring_storage::{Engine, RecordKey, Write};
-use slipring_tasks::{coarse_sleep, lock, lock_unless_crowded, warn_limited};
+use slipring_tasks::{coarse_sleep, join_all, lock, lock_unless_crowded, warn_limited};
 use slipring_wire::Store;
 use tokio::sync::Notify;
 

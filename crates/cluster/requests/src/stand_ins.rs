@@ -6,12 +6,11 @@
 //! Invariant: once a node has reported its count under a layout, it holds no further write that this layout fences.
 
 use bytes::Bytes;
-use futures::future::join_all;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits};
 use slipring_replica::{LockedStandIn, Refusal, StandInStore, View, Waiter, damaged};
 use slipring_replication::Quorums;
 use slipring_service::{Access, Cell, digest_of};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use slipring_wire::{CopyRequest, CountHeld, Reply};
 
 use crate::batch::Batch;

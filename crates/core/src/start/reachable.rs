@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use slipring_discovery::Discovery;
 use slipring_node::Remains;
 use slipring_ring::NodeState;
 use slipring_storage::MetaStore;
+use slipring_tasks::join_all;
 use tokio::sync::watch;
 
 use crate::settings::Settings;

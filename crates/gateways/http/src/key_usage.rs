@@ -2,11 +2,11 @@
 
 use axum::extract::{Path, State};
 use axum::response::Json;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, BucketName, Cursor, NodeId};
 use slipring_node::{HotKey, LargeKey, Node, Region};
 use slipring_ring::BucketEntry;
+use slipring_tasks::join_all;
 
 use super::buckets::bucket_of;
 use super::bytes_field::BytesField;

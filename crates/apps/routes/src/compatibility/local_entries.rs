@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all, ready};
+use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use slipring_kv::Found;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::{Application, Internals, Node};
 use slipring_service::RedisReply;
+use slipring_tasks::join_all;
 
 const SERVICE: &str = "local-cache-entries";
 /// The memory of all entries. The largest value fits.

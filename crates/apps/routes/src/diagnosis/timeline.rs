@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Json;
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all, ready};
+use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use slipring_http::{Failure, Parameters};
@@ -17,7 +17,7 @@ use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{Application, Internals, Node, OwnLoad, process};
 use slipring_service::RedisReply;
-use slipring_tasks::coarse_sleep;
+use slipring_tasks::{coarse_sleep, join_all};
 
 use super::events::{Event, Observation};
 

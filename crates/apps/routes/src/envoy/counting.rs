@@ -8,11 +8,11 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use futures::future::join_all;
 use slipring_http::grpc::Deadline;
 use slipring_model::{BucketId, Error, Parts, planted};
 use slipring_node::accounts::{self, Caller, KeyUse, Right, User, with_caller};
 use slipring_node::{CallOptions, Node};
+use slipring_tasks::join_all;
 
 use super::generated::v3::rate_limit_response::RateLimit;
 use crate::limiter::{Algorithm, LIMITER, Limiter, Request, Rule, Verdict, verdict};

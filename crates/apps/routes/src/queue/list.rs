@@ -1,9 +1,9 @@
 //! The queues of a bucket, page by page.
 
-use futures::future::try_join_all;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind};
 use slipring_node::{Internals, Node};
 use slipring_queue::{QUEUES, Request, Response, Stats};
+use slipring_tasks::try_join_all;
 
 use crate::target::Target;
 

@@ -7,11 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use futures::future::join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
 use slipring_model::{Error, ErrorKind};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use tokio::time::timeout;
 
 use super::client::{Nearest, Port, invalid, not_of_a_node};

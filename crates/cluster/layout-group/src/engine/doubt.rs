@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use openraft::raft::{VoteRequest, VoteResponse};
 use slipring_model::NodeId;
+use slipring_tasks::join_all;
 
 use crate::engine::group::{Doubt, Group};
 use crate::engine::machine::Machine;

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::{BucketId, Error, ErrorKind, planted};
 use slipring_queue::limits::{ATTEMPTS_DEFAULT, BATCH_MAX, BODY_BYTES_MAX, OUTBOX_LEVEL};
@@ -17,7 +16,7 @@ use slipring_requests::CallOptions;
 use slipring_service::Envelope;
 use slipring_service::envelope::waking::{Collected, WakeOutcome};
 use slipring_service::envelope::{Enqueued, Publication};
-use slipring_tasks::warn_limited;
+use slipring_tasks::{join_all, warn_limited};
 use slipring_wire::{Topic, TopicKind};
 
 use super::AlarmService;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
 use slipring_model::{NodeId, planted};
 use slipring_peering::Peering;
+use slipring_tasks::join_all;
 use slipring_wire::Question;
 
 /// The other members that can be reached, and those that cannot and are not given up.

@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_model::{BucketId, NodeId, PartitionId};
 use slipring_replica::{BucketView, Class, View};
 use slipring_requests::{Counted, LocalNode, Ranges, Region};
 use slipring_ring::{Layout, TableId};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, join_all};
 use slipring_wire::{OwnShard, Pull, Sums};
 use tokio::time::timeout;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, NodeId};
 use slipring_ring::GROWTH_LEVEL;
+use slipring_tasks::join_all;
 use slipring_wire::LogMark;
 
 use super::Shard;

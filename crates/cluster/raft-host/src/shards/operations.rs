@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use slipring_model::{BucketId, Error, Position};
 use slipring_requests::Region;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, try_join_all};
 
 use super::{Shards, no_bucket};
 use crate::backup::{ShardBackup, gone};

@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use slipring_model::{Error, ErrorKind, Moment, Position, planted};
 use slipring_replica::Divided;
 use slipring_replica::fetched::{Found, SPARING_LEVEL, Wanted};
 use slipring_replica::locks::{Age, Mode};
 use slipring_requests::{Held, LocalNode};
 use slipring_service::ledger::{ShardWrites, TransactionId};
+use slipring_tasks::join_all;
 
 use super::settle::finish;
 use crate::host::ShardHost;

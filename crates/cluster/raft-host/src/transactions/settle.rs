@@ -6,9 +6,9 @@ use std::mem::take;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use futures::future::join_all;
 use slipring_model::{Error, Position};
 use slipring_service::ledger::TransactionId;
+use slipring_tasks::join_all;
 
 use super::attempt::host_of;
 use super::shard_at;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use futures::stream::{BoxStream, SelectAll, StreamExt, unfold};
 use slipring_model::{Error, ErrorKind};
+use slipring_tasks::try_join_all;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::feed::Feed;

@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use slipring_model::{Error, Position};
 use slipring_replica::{BucketView, Class};
 use slipring_replication::{Next, PageEntry, Probe, Sum};
-use slipring_tasks::warn_limited;
+use slipring_tasks::{try_join_all, warn_limited};
 use slipring_wire::Sums;
 use tokio::time::{Instant, timeout_at};
 

@@ -6,12 +6,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use slipring_model::{BucketId, Error, NodeId, Position, planted};
 use slipring_requests::{Region, ShardLeaders};
 use slipring_ring::Conversion;
 use slipring_service::keyspace::KeyCopy;
+use slipring_tasks::try_join_all;
 
 use super::member::{Converter, outdated};
 use super::message::{Question, RawPage, Read, Selector, Task};
@@ -63,7 +63,7 @@ pub(super) fn is_before(position: Position, next: Option<Position>) -> bool {
 }
 
 impl Buckets<'_> {
-    pub(super) async fn ask_all<A: DeserializeOwned>(&self, task: Task) -> Result<Vec<A>, Error> {
+    pub(super) async fn ask_all<A: DeserializeOwned + Send>(&self, task: Task) -> Result<Vec<A>, Error> {
         self.converter.ask_all(&self.question(task)).await
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_model::bucket::{EngineKind, OnFull};
@@ -17,7 +17,7 @@ use slipring_replica::{BucketView, CellAddress, RecordStore, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_ring::{CONVERSION_LEVEL, Conversion, NodeState};
 use slipring_service::keyspace::KeyCopy;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, try_join_all};
 use slipring_wire::{Ack, ToApplication};
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -128,7 +128,10 @@ impl Converter {
         })
     }
 
-    pub(super) async fn ask_all<A: DeserializeOwned>(&self, question: &Question) -> Result<Vec<A>, Error> {
+    pub(super) async fn ask_all<A: DeserializeOwned + Send>(
+        &self,
+        question: &Question,
+    ) -> Result<Vec<A>, Error> {
         let mut answers = Vec::new();
         for (node, entry) in self.local.view().layout.nodes() {
             if entry.role.state != NodeState::Lost {

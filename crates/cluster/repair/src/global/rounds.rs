@@ -8,11 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_model::{BucketId, Error, Floor, NodeId, Timestamp, planted};
 use slipring_replica::View;
 use slipring_requests::Requests;
 use slipring_ring::{GlobalChange, Lineage};
+use slipring_tasks::join_all;
 use slipring_wire::CompareClusters;
 
 use super::catalogue::named;

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use slipring_model::{BucketId, Error, NodeId, Position};
 use slipring_replica::{Class, View};
 use slipring_requests::Requests;
 use slipring_ring::Kinship;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, try_join_all};
 use slipring_wire::{Differences, Digests, Sums};
 
 use super::Global;

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use slipring_model::{BucketId, NodeId, Timestamp, planted};
 use slipring_replica::View;
 use slipring_requests::Requests;
 use slipring_ring::Command;
+use slipring_tasks::join_all;
 use slipring_wire::{Confirm, Question, Stocks, Survey};
 use tokio::time::Instant;
 

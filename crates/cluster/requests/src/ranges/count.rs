@@ -6,11 +6,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, Position, limits};
 use slipring_replica::{BucketView, View};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, try_join_all};
 use slipring_wire::Count;
 
 use super::{Ranges, Region, place_of};

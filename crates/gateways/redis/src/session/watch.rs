@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
+use slipring_tasks::try_join_all;
 
 use super::Session;
 use super::transaction::QUEUE_BYTES_MAX;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
+use slipring_tasks::join_all;
+
 use crate::incident::SourceIncident;
 
 /// The time limit for resolving a name.
@@ -71,7 +73,7 @@ pub(super) fn from_here(listen: &Multiaddr) -> Multiaddr {
 
 /// The addresses with each name replaced by its current IP addresses. Unresolvable names are left out.
 pub(super) async fn resolved(addresses: &[Multiaddr]) -> Vec<Multiaddr> {
-    let each = futures::future::join_all(addresses.iter().map(resolve)).await;
+    let each = join_all(addresses.iter().map(resolve)).await;
     each.into_iter().flatten().collect()
 }
 

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use slipring_model::{Error, NodeId, PartitionId, Position, Slot};
 use slipring_replica::{BucketView, Class, View};
 use slipring_replication::Sum;
+use slipring_tasks::try_join_all;
 use slipring_wire::{Count, Sums};
 use tokio::time::{Instant, timeout, timeout_at};
 

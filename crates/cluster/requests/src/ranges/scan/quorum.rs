@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
 use futures::{StreamExt, TryStreamExt};
 use slipring_model::{BucketId, Error, NodeId, Position, limits, record_name};
 use slipring_replica::{BucketView, Place, View, damaged};
 use slipring_service::{Access, Cell, Scope, merge_copies_above};
+use slipring_tasks::{join_all, try_join_all};
 use slipring_wire::{Fetch, Store};
 
 use super::Piece;

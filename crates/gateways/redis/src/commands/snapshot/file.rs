@@ -5,12 +5,12 @@ use std::io::{self, Empty, Write};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::join_all;
 use slipring_formats::rdb::FileWriter;
 use slipring_model::{Backoff, BucketId, Cursor, Error, ErrorKind, Position, limits, record_name};
 use slipring_node::{CallOptions, Internals, Node, Region};
 use slipring_security::Secret;
 use slipring_snapshot::{Feed, Marks, ShardedBucket, Shards, Snapshot, SnapshotStep};
+use slipring_tasks::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};

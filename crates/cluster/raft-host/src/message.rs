@@ -45,7 +45,7 @@ pub(crate) enum Body {
         commit: u64,
         outcomes: Vec<(u64, Outcome)>,
     },
-    Sum(Sum),
+    Checksum(RangeChecksum),
     /// A question for records. The answer is a [`Page`] of a state that is not before `applied`.
     Page {
         from: Position,
@@ -100,8 +100,8 @@ pub(crate) enum Body {
     Size(ShardSize),
     /// The sender's transactions that have locks in the shard, or no longer need their decisions.
     Transactions(Notice),
-    /// A question for the leader's `Gauge`.
-    Gauge,
+    /// A question for the leader's `SplitStats`.
+    SplitStats,
     /// A request for the first strays (see `splitter`) from a position on, in a state at or after `revision`.
     Strays {
         from: Position,
@@ -210,7 +210,7 @@ pub(crate) enum Outcome {
 
 /// The checksum of the leader's records in a range, after the entry at an index.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Sum {
+pub(crate) struct RangeChecksum {
     pub(crate) applied: u64,
     pub(crate) from: Position,
     pub(crate) to: Position,

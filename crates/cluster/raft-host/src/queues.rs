@@ -14,7 +14,7 @@ use slipring_model::{Error, Moment, NodeId};
 use slipring_raft::{EntryId, Envelope, Sleep};
 
 use crate::job::{Answers, Job, PeerJob};
-use crate::message::{Body, Doubt, Sum};
+use crate::message::{Body, Doubt, RangeChecksum};
 use crate::step::Notice;
 
 /// A round or an entry may begin this long after one that is still under way. Where a round trip is shorter, more jobs share each.
@@ -34,7 +34,7 @@ pub(crate) enum Event {
     Tick,
     Raft(NodeId, Envelope),
     HeardSleeping(NodeId, EntryId),
-    Sum(Sum),
+    Checksum(RangeChecksum),
     Polled(Vec<slipring_raft::PolledLog>),
     NoticePauseEnded,
     Disconnected(NodeId),

@@ -26,7 +26,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
             if !envelope.message.is_answer()
                 && check_epoch(&host.local.routing.load(), shard.id.bucket, epoch).is_err() => {}
         Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
-        Body::Sum(sum) => shard.post(Event::Sum(sum)),
+        Body::Checksum(sum) => shard.post(Event::Checksum(sum)),
         Body::Size(size) => host.sizes.note(shard.id, SizeReport { size, bands: None }),
         Body::RankedSize(size, bands) => {
             host.sizes.note(shard.id, SizeReport { size, bands: bands.map(Arc::from) })
@@ -70,7 +70,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
         }
         Body::ParentLog => answer(shard, (from, id), std::future::ready(Ok(shard.parent_log()))),
         Body::SplitCost => answer(shard, (from, id), std::future::ready(Ok(SplitCost::of_replica(shard)))),
-        Body::Gauge => answer(shard, (from, id), std::future::ready(splitter::gauge(shard))),
+        Body::SplitStats => answer(shard, (from, id), std::future::ready(splitter::stats(shard))),
         Body::Strays { from: first, revision } => {
             answer(shard, (from, id), splitter::strays(own(), first, revision))
         }

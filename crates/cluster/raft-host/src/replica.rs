@@ -63,14 +63,14 @@ use slipring_tasks::LARGE_BYTES;
 use slipring_wire::OwnShard;
 
 use crate::job::Answers;
-use crate::message::{Body, Sum};
+use crate::message::{Body, RangeChecksum};
 use crate::outbox::Outbox;
 use crate::queues::{Event, LeaderId};
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, Census, Gap, Recovery, State, Store};
 use crate::sync::{PendingSync, SyncKind};
 use leader::Leader;
-pub(crate) use long_run::{GRACE, STOP_PATIENCE, check_moment, too_long};
+pub(crate) use long_run::{GRACE, STOP_PATIENCE, check_first_attempt, too_long};
 pub(crate) use pages::{no_other_copy, overlap};
 pub(crate) use recovery::salvage_entries;
 pub(crate) use split::Inheritance;
@@ -140,7 +140,7 @@ pub(crate) struct Replica {
     /// The keys of this range must be counted again once the records are whole.
     uncounted: Option<RangeInclusive<Position>>,
     /// The leader's checksum, kept until this replica has applied the same entry.
-    sum: Option<Sum>,
+    sum: Option<RangeChecksum>,
     /// The remaining ticks during which no entry is applied, so that the requested page is not older than the records when it arrives.
     paused_ticks: u8,
     /// The initial value of `paused_ticks` for the next page.
@@ -168,7 +168,7 @@ pub(crate) struct Replica {
 
 /// What the driver must do for a replica after its step.
 #[expect(clippy::struct_excessive_bools, reason = "the duties are independent")]
-pub(crate) struct Stepped {
+pub(crate) struct DriverDuties {
     pub(crate) sync: Option<(SyncKind, PendingSync)>,
     pub(crate) needs_own_task: bool,
     pub(crate) has_more: bool,
@@ -268,7 +268,7 @@ impl Replica {
     }
 
     /// The second half of a step. A leader sends its entry before its own sync, so that the two overlap.
-    pub(crate) fn finish(&mut self, ctx: &ReplicaContext<'_>) -> Stepped {
+    pub(crate) fn finish(&mut self, ctx: &ReplicaContext<'_>) -> DriverDuties {
         self.unstored.clear();
         self.send(ctx);
         let mut answers = ctx.shard.answers();
@@ -285,7 +285,7 @@ impl Replica {
         ctx.post(&mut answers);
         self.fall_asleep(ctx);
         let kind = if self.raft.needs_marked_sync() { SyncKind::Marked } else { SyncKind::Plain };
-        Stepped {
+        DriverDuties {
             sync: self.raft.begin_sync().then(|| (kind, self.sync.clone())),
             needs_own_task: std::mem::take(&mut self.needs_own_task),
             has_more,
@@ -415,7 +415,7 @@ impl Replica {
             Event::Raft(from, envelope) => self.input(Input::Received(from, envelope)),
             Event::Disconnected(node) => self.input(Input::Disconnected(node)),
             Event::HeardSleeping(from, last) => self.input(Input::HeardSleeping(from, last)),
-            Event::Sum(sum) => self.sum = Some(sum),
+            Event::Checksum(sum) => self.sum = Some(sum),
             Event::Unwoken(name) => {
                 // An entry in flight may give the key a value.
                 let has_value = self.has_pending_proposal()

@@ -28,7 +28,7 @@ use crate::load::Load;
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, LeaderId, Proof, Queues};
 use crate::ready::ReadyList;
-use crate::replica::{GRACE, Replica, ReplicaContext, Tick, check_moment};
+use crate::replica::{GRACE, Replica, ReplicaContext, Tick, check_first_attempt};
 use crate::store::Store;
 use crate::watch_index::WatchIndex;
 use lineage::Lineage;
@@ -442,7 +442,7 @@ impl Shard {
         match request.run(
             Site { requests: self.host.requests(), view: &view, bucket },
             &mut proposal,
-            &|| check_moment(local, began),
+            &|| check_first_attempt(local, began),
         ) {
             // Only the leader has the shard's clock.
             Ok(Progress::Done) if proposal.take_met_expired() && self.leader().is_some() => None,

@@ -41,7 +41,7 @@ const LEAST_RATE: u64 = 1_000;
 
 /// What the leader of a shard tells about its need to split.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct Gauge {
+pub(crate) struct SplitStats {
     /// The shard's size. `None` while it is only an estimate.
     bytes: Option<u64>,
     /// The shard's commands per second. `None` while the leader is new.
@@ -68,11 +68,11 @@ pub(crate) async fn advance(host: &ShardHost, bucket: BucketId, shards: &BucketS
     }
 }
 
-/// The gauge of a shard that this node leads.
-pub(crate) fn gauge(shard: &Shard) -> Result<Gauge, Error> {
+/// The stats of a shard that this node leads.
+pub(crate) fn stats(shard: &Shard) -> Result<SplitStats, Error> {
     let local = &shard.host.local;
     let own = shard.own().filter(|_| shard.queues.lock().is_led_by(local.me)).ok_or_else(no_leader)?;
-    Ok(Gauge {
+    Ok(SplitStats {
         bytes: (!shard.is_uncounted.load(Ordering::Relaxed)).then_some(own.bytes),
         rate: shard.load.steady_rate(local.now()),
         is_busy: shard.load.gains_from_split(local.now()),
@@ -95,8 +95,10 @@ pub(crate) async fn strays(shard: Arc<Shard>, from: Position, revision: u64) -> 
 
 /// Whether the median shard exceeds `bytes_max`, if there is one. The median ignores a few large keys or tags, which no split could
 /// divide.
-fn is_too_large(gauges: &[Gauge], bytes_max: Option<u64>) -> bool {
-    median(gauges.iter().map(|gauge| gauge.bytes)).zip(bytes_max).is_some_and(|(median, most)| median > most)
+fn is_too_large(all_stats: &[SplitStats], bytes_max: Option<u64>) -> bool {
+    median(all_stats.iter().map(|stats| stats.bytes))
+        .zip(bytes_max)
+        .is_some_and(|(median, most)| median > most)
 }
 
 /// The median, or `None` if any value is unknown.
@@ -127,45 +129,47 @@ impl Splitter<'_> {
             Some(SplitStage::Preparing { since }) if may_split => self.double(since).await,
             Some(SplitStage::Preparing { .. }) => Ok(()),
             // A shard without a leader has a worse problem, of which the operator hears elsewhere.
-            None => match self.gauges().await.ok().zip(layout.shard_bytes(self.bucket)) {
-                Some((gauges, _)) if may_split && self.is_due(&layout, &gauges).await => {
+            None => match self.all_stats().await.ok().zip(layout.shard_bytes(self.bucket)) {
+                Some((all_stats, _)) if may_split && self.is_due(&layout, &all_stats).await => {
                     self.submit(ShardChange::Prepare(count)).await?;
                     let stage = self.host.local.view().layout.split_stage(self.bucket);
                     let Some(SplitStage::Preparing { since }) = stage else { return Ok(()) };
                     self.double(since).await
                 }
-                Some((gauges, bytes)) if !layout.is_moving() => self.weigh(&layout, &gauges, bytes).await,
+                Some((all_stats, bytes)) if !layout.is_moving() => {
+                    self.weigh(&layout, &all_stats, bytes).await
+                }
                 _ => Ok(()),
             },
         }
     }
 
-    async fn is_due(&self, layout: &Layout, gauges: &[Gauge]) -> bool {
+    async fn is_due(&self, layout: &Layout, all_stats: &[SplitStats]) -> bool {
         let bytes_max = layout.shard_bytes(self.bucket).filter(|_| layout.splits_by_size(self.bucket));
-        let is_large = is_too_large(gauges, bytes_max);
+        let is_large = is_too_large(all_stats, bytes_max);
         if !layout.splits_with_care(self.bucket) {
-            let is_counted = gauges.iter().all(|gauge| gauge.bytes.is_some());
-            return is_large || is_counted && gauges.iter().any(|gauge| gauge.is_busy);
+            let is_counted = all_stats.iter().all(|stats| stats.bytes.is_some());
+            return is_large || is_counted && all_stats.iter().any(|stats| stats.is_busy);
         }
         is_large && SplitCost::of_bucket(self.shards).await.is_some_and(|cost| cost.allows_split())
     }
 
     /// Reports the first shard whose weight has changed. Only a bucket that has split is placed by its shards.
-    async fn weigh(&self, layout: &Layout, gauges: &[Gauge], shard_bytes: u64) -> Result<(), Error> {
+    async fn weigh(&self, layout: &Layout, all_stats: &[SplitStats], shard_bytes: u64) -> Result<(), Error> {
         let Some(auto) = layout.auto_shards(self.bucket).filter(|auto| auto.splits_after(0) > 0) else {
             return Ok(());
         };
-        let bytes = median(gauges.iter().map(|gauge| gauge.bytes))
+        let bytes = median(all_stats.iter().map(|stats| stats.bytes))
             .map(|bytes| bytes.max(shard_bytes / LEAST_BYTES_DIVISOR));
-        let rate = median(gauges.iter().map(|gauge| gauge.rate)).map(|rate| rate.max(LEAST_RATE));
-        for (shard, gauge) in (0..).zip(gauges) {
+        let rate = median(all_stats.iter().map(|stats| stats.rate)).map(|rate| rate.max(LEAST_RATE));
+        for (shard, stats) in (0..).zip(all_stats) {
             let known = auto.weight(shard);
             let weight = ShardWeight {
-                bytes: reweighed(known.bytes, gauge.bytes, bytes),
-                load: reweighed(known.load, gauge.rate, rate),
+                bytes: reweighed(known.bytes, stats.bytes, bytes),
+                load: reweighed(known.load, stats.rate, rate),
             };
             if weight != known {
-                return self.submit(ShardChange::Weigh { shard, of: gauges.len() as u8, weight }).await;
+                return self.submit(ShardChange::Weigh { shard, of: all_stats.len() as u8, weight }).await;
             }
         }
         Ok(())
@@ -188,7 +192,7 @@ impl Splitter<'_> {
             }
         }
         // A split would make the backup begin again.
-        if self.gauges().await?.iter().any(|gauge| gauge.is_in_backup) {
+        if self.all_stats().await?.iter().any(|stats| stats.is_in_backup) {
             return Ok(());
         }
         try_join_all(self.shards.iter().map(|shard| self.recall_strays(shard)).collect::<Vec<_>>()).await?;
@@ -237,7 +241,7 @@ impl Splitter<'_> {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        self.gauges().await?;
+        self.all_stats().await?;
         self.submit(ShardChange::Finish(self.shards.len() as u8)).await
     }
 
@@ -271,14 +275,16 @@ impl Splitter<'_> {
         join_all(nodes.into_iter().map(ask)).await.into_iter().all(|is_so| is_so)
     }
 
-    async fn gauges(&self) -> Result<Vec<Gauge>, Error> {
-        try_join_all(self.shards.iter().map(|shard| self.gauge(shard)).collect::<Vec<_>>()).await
+    async fn all_stats(&self) -> Result<Vec<SplitStats>, Error> {
+        try_join_all(self.shards.iter().map(|shard| self.stats(shard)).collect::<Vec<_>>()).await
     }
 
-    async fn gauge(&self, shard: &Shard) -> Result<Gauge, Error> {
+    async fn stats(&self, shard: &Shard) -> Result<SplitStats, Error> {
         let answer = match shard.leader() {
-            Some(leader) if leader.node == self.host.local.me => gauge(shard),
-            Some(leader) => self.host.ask((leader.node, shard.id), &Body::Gauge, QUESTION_PATIENCE).await,
+            Some(leader) if leader.node == self.host.local.me => stats(shard),
+            Some(leader) => {
+                self.host.ask((leader.node, shard.id), &Body::SplitStats, QUESTION_PATIENCE).await
+            }
             None => Err(no_leader()),
         };
         answer.inspect_err(|_| forward::find_leader(shard))
@@ -306,7 +312,10 @@ mod tests {
     fn shards_split_by_their_median_size() {
         let is_due = |sizes: &[Option<u64>]| {
             is_too_large(
-                &sizes.iter().map(|bytes| Gauge { bytes: *bytes, ..Gauge::default() }).collect::<Vec<_>>(),
+                &sizes
+                    .iter()
+                    .map(|bytes| SplitStats { bytes: *bytes, ..SplitStats::default() })
+                    .collect::<Vec<_>>(),
                 Some(100),
             )
         };
@@ -315,7 +324,7 @@ mod tests {
         assert!(!is_due(&[Some(5_000), Some(3)]), "one large key does not split the bucket again");
         assert!(is_due(&[Some(120), Some(99), Some(101), Some(130)]));
         assert!(!is_due(&[Some(5_000), None]), "an estimate counts for nothing");
-        assert!(!is_too_large(&[Gauge { bytes: Some(u64::MAX), ..Gauge::default() }], None));
+        assert!(!is_too_large(&[SplitStats { bytes: Some(u64::MAX), ..SplitStats::default() }], None));
     }
 
     #[test]

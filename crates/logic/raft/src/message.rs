@@ -23,14 +23,14 @@ pub enum Message {
         /// The candidate's last entry.
         last: EntryId,
         /// Whether this is a pre-vote, which only asks if the candidate would win. So a node that was cut off ends no term.
-        is_trial: bool,
+        is_pre_vote: bool,
     },
     /// The answer to `Vote`.
     Voted {
         /// Whether the candidate has the vote.
         is_granted: bool,
         /// Whether the request was a pre-vote.
-        is_trial: bool,
+        is_pre_vote: bool,
     },
     /// Entries of the leader, or a heartbeat.
     Append {

@@ -418,11 +418,11 @@ impl Raft {
             | Message::Heartbeat { .. }
                 if term < self.vote.term =>
             {
-                self.send(from, Message::Voted { is_granted: false, is_trial: true }, effects);
+                self.send(from, Message::Voted { is_granted: false, is_pre_vote: true }, effects);
             }
             _ if term < self.vote.term => {}
-            Message::Vote { last, is_trial } => self.asked_for_vote(sender, last, is_trial, effects),
-            Message::Voted { is_granted, is_trial } => self.voted(sender, is_granted, is_trial),
+            Message::Vote { last, is_pre_vote } => self.asked_for_vote(sender, last, is_pre_vote, effects),
+            Message::Voted { is_granted, is_pre_vote } => self.voted(sender, is_granted, is_pre_vote),
             Message::Append { previous, entries, commit, round } => {
                 self.appended(from, (previous, entries), (commit, round), effects);
             }

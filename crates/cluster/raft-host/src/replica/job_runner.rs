@@ -4,7 +4,7 @@
 use slipring_model::Position;
 use slipring_raft::Raft;
 
-use super::receipts::Earlier;
+use super::receipts::EarlierReceipts;
 use super::watched_keys::RecentDeletions;
 use crate::waiters::Waiters;
 
@@ -14,7 +14,7 @@ pub(super) struct JobRunner<'r> {
     pub(super) deletions: &'r RecentDeletions,
     /// The position that the removal of flushed keys has reached.
     pub(super) flush_position: Option<Position>,
-    pub(super) earlier: Option<&'r Earlier>,
+    pub(super) earlier: Option<&'r EarlierReceipts>,
     /// Present for writes, if any client is blocked.
     pub(super) waiters: Option<&'r Waiters>,
 }

@@ -20,7 +20,7 @@ use super::in_flight::{InFlight, PostCommit};
 use super::ledger::Ledger;
 use super::new_ttls::NewTtls;
 use super::own_log::OwnLog;
-use super::pages::sum_of;
+use super::pages::checksum_of;
 use super::recount::Recount;
 use super::sleep::{EXPIRY_MARGIN_MS, SLEEP_TICKS_MAX};
 use super::time::LeaderTime;
@@ -29,12 +29,12 @@ use super::watched_keys::RecentDeletions;
 use super::{Replica, ReplicaContext};
 use crate::job::Answers;
 use crate::lead_observer::LeadObserver;
-use crate::message::{Body, Sum};
+use crate::message::{Body, RangeChecksum};
 use crate::queues::{Alarm, LeaderId, Proof};
 use crate::waiters::Waiters;
 
 /// A bucket compares one page with its followers, by checksum, once in this many ticks.
-const TICKS_PER_SUM: u32 = 10;
+const TICKS_PER_CHECKSUM: u32 = 10;
 
 pub(super) struct Leader {
     pub(super) term: u64,
@@ -163,7 +163,12 @@ impl Replica {
         if page.records.iter().any(|(name, record)| !record_name::is_key(name) || is_bare(record)) {
             leader.chores.upkeep.begin_gc_scan(from);
         }
-        let sum = Body::Sum(Sum { applied: self.raft.applied().0.index, from, to, sum: sum_of(&page) });
+        let sum = Body::Checksum(RangeChecksum {
+            applied: self.raft.applied().0.index,
+            from,
+            to,
+            sum: checksum_of(&page),
+        });
         for node in self.raft.followers() {
             ctx.send(node, &sum);
         }
@@ -238,7 +243,7 @@ impl Leader {
     }
 
     fn ticks_to_sum(&self, ctx: &ReplicaContext<'_>) -> u32 {
-        (TICKS_PER_SUM * u32::from(ctx.shard.id.of)).saturating_sub(self.ticks)
+        (TICKS_PER_CHECKSUM * u32::from(ctx.shard.id.of)).saturating_sub(self.ticks)
     }
 
     /// Notes the waiters of a proposal, and wakes those of its changed keys. Their next requests run after its entry, so they need not

@@ -1,6 +1,6 @@
 //! Requests that may run for long, such as scripts.
 //!
-//! Such a request first runs like any other. If it needs more than `MOMENT`, its shard leaves the driver. The request begins again on
+//! Such a request first runs like any other. If it needs more than `FIRST_ATTEMPT_TIME`, its shard leaves the driver. The request begins again on
 //! a thread without other tasks, and the timer sends the heartbeats. The first attempt has had no effect, because changes join the
 //! proposal only at the end. A request that names many keys has no first attempt.
 //!
@@ -24,7 +24,7 @@ use crate::queues::{Keepalive, LeaderId, LongRun};
 use crate::shard::Shard;
 
 /// The time limit of the first attempt.
-const MOMENT: Duration = Duration::from_millis(5);
+const FIRST_ATTEMPT_TIME: Duration = Duration::from_millis(5);
 /// A step may take this long, besides the time of its long requests. After that the disk may be hung, and another replica should lead.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
@@ -43,9 +43,9 @@ pub(super) struct Start {
     stalls: u64,
 }
 
-/// Fails once `MOMENT` has passed since `began`.
-pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error> {
-    match local.now().since(began) < MOMENT {
+/// Fails once `FIRST_ATTEMPT_TIME` has passed since `began`.
+pub(crate) fn check_first_attempt(local: &LocalNode, began: Moment) -> Result<(), Error> {
+    match local.now().since(began) < FIRST_ATTEMPT_TIME {
         true => Ok(()),
         false => {
             Err(Error::unavailable("the request needs the leader of its shard; nothing was done: try again"))
@@ -108,8 +108,9 @@ pub(super) fn run_long<'b>(
         // Most requests never ask for the time.
         let began = OnceCell::new();
         let is_long = Cell::new(false);
-        let check_time =
-            || check_moment(local, *began.get_or_init(|| local.now())).inspect_err(|_| is_long.set(true));
+        let check_time = || {
+            check_first_attempt(local, *began.get_or_init(|| local.now())).inspect_err(|_| is_long.set(true))
+        };
         let first = run(proposal, &check_time);
         // A batch keeps the commands before the one that was late.
         if !is_long.get() || first.is_ok() {

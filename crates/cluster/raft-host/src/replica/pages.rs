@@ -18,7 +18,7 @@ use slipring_types::has_all_pages;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Replica, ReplicaContext};
-use crate::message::{Page, Sum};
+use crate::message::{Page, RangeChecksum};
 use crate::store::{Gap, State};
 
 /// A replica waits this many ticks for a page before it applies entries again.
@@ -209,7 +209,9 @@ impl Replica {
     /// Compares the records with the leader's checksum, if the checksum belongs to the applied entry.
     pub(super) fn compare(&mut self, ctx: &ReplicaContext<'_>) {
         let applied = self.raft.applied().0.index;
-        let Some(Sum { applied: at, from, to, sum }) = self.sum.take_if(|sum| sum.applied <= applied) else {
+        let Some(RangeChecksum { applied: at, from, to, sum }) =
+            self.sum.take_if(|sum| sum.applied <= applied)
+        else {
             return;
         };
         let is_inside = [from, to].iter().all(|position| ctx.range().contains(position)) && from <= to;
@@ -219,7 +221,7 @@ impl Replica {
         // Damage is noted and mended on its own.
         let Ok(page) = ctx.bucket.shard_page(from..=to) else { return };
         ctx.shard.host.metrics.comparisons.inc();
-        if page.next.is_some() || sum_of(&page) != sum {
+        if page.next.is_some() || checksum_of(&page) != sum {
             ctx.shard.host.metrics.differences.inc();
             let (bucket, shard) = (&ctx.bucket.name, ctx.shard.id.number);
             tracing::error!(%bucket, shard, "some records differ from the leader's, and are fetched again; check the disks");
@@ -228,7 +230,7 @@ impl Replica {
     }
 }
 
-pub(super) fn sum_of(page: &ShardPage) -> u64 {
+pub(super) fn checksum_of(page: &ShardPage) -> u64 {
     let mut sum = Xxh3Default::new();
     for part in page.records.iter().flat_map(|(name, record)| [name, record]) {
         sum.update(&(part.len() as u64).to_le_bytes());

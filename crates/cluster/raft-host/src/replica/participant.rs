@@ -22,7 +22,7 @@ use crate::sizes::ONE_ORDER_LEVEL;
 use crate::step::{Action, Reading, Step, StepAnswer};
 
 /// When a step gets its answer.
-pub(super) enum Stepped {
+pub(super) enum StepOutcome {
     /// At once. A later step confirms the answer, or nothing depends on it.
     Provisional(StepAnswer),
     /// After the commit of its entry, or as a read.
@@ -40,7 +40,7 @@ impl JobRunner<'_> {
         proposal: &mut Proposal<'_>,
         ledger: &mut Ledger,
         time_ms: u64,
-    ) -> Result<Stepped, Error> {
+    ) -> Result<StepOutcome, Error> {
         assert!(proposal.takes_changes(), "a step runs in the order of the writes");
         let id = step.id;
         if step.action.is_undecided() {
@@ -55,11 +55,11 @@ impl JobRunner<'_> {
             let is_unaware = matches!(ctx.view.layout.split_stage(ctx.bucket.id), Some(SplitStage::Preparing { since }) if step.epoch < since)
                 && matches!(step.action, Action::Prepare { .. } | Action::Commit { .. });
             if is_unaware {
-                return Ok(Stepped::Provisional(StepAnswer::Aborted));
+                return Ok(StepOutcome::Provisional(StepAnswer::Aborted));
             }
             if is_lost {
                 ledger.remove_running(id);
-                return Ok(Stepped::Provisional(StepAnswer::Aborted));
+                return Ok(StepOutcome::Provisional(StepAnswer::Aborted));
             }
         }
         let done = |deleted| StepAnswer::Done { time_ms, deleted };
@@ -70,15 +70,15 @@ impl JobRunner<'_> {
                 ledger.set(id, Stage::Running);
                 match self.check_watched(ctx, watched, proposal) {
                     Ok(Progress::Done) => {}
-                    Ok(Progress::Later) => return Ok(Stepped::Later),
+                    Ok(Progress::Later) => return Ok(StepOutcome::Later),
                     Err(error) if error.kind == ErrorKind::Conflict => {
                         proposal.see_all();
-                        return Ok(Stepped::Confirmed(StepAnswer::Changed(error)));
+                        return Ok(StepOutcome::Confirmed(StepAnswer::Changed(error)));
                     }
                     Err(error) => return Err(error),
                 }
                 let Some(found) = proposal.answer(wanted, &judged, &ctx.range())? else {
-                    return Ok(Stepped::Later);
+                    return Ok(StepOutcome::Later);
                 };
                 // From `ONE_ORDER_LEVEL` on, the coordinator reports which keys its commands have used.
                 if !ctx.view.layout.has_used(ONE_ORDER_LEVEL) {
@@ -90,7 +90,7 @@ impl JobRunner<'_> {
                 }
                 let clock =
                     Reading { now_ms: proposal.now_ms(), lag_ms: ctx.shard.lag_ms.load(Ordering::Relaxed) };
-                return Ok(Stepped::Provisional(StepAnswer::Locked {
+                return Ok(StepOutcome::Provisional(StepAnswer::Locked {
                     found,
                     revision: proposal.revision(),
                     clock,
@@ -150,7 +150,7 @@ impl JobRunner<'_> {
                 }
                 Some(Stage::Running) | None if !commits => {
                     release(id, proposal, ledger)?;
-                    return Ok(Stepped::Provisional(done(0)));
+                    return Ok(StepOutcome::Provisional(done(0)));
                 }
                 _ => done(0),
             },
@@ -170,7 +170,7 @@ impl JobRunner<'_> {
         }));
         // The locked records and the ledger may come from entries in flight.
         proposal.see_all();
-        Ok(Stepped::Confirmed(answer))
+        Ok(StepOutcome::Confirmed(answer))
     }
 }
 

@@ -20,7 +20,7 @@ use super::job_runner::JobRunner;
 use super::leader::Leader;
 use super::own_log::OwnLog;
 use super::reads::round_for;
-use super::receipts::Earlier;
+use super::receipts::EarlierReceipts;
 use super::run_job::{CHANGED_BYTES_MAX, JobBatch, SortedJobs};
 use super::time::entry_time_ms;
 use crate::job::{Answers, Job, Task};
@@ -57,7 +57,7 @@ impl Leader {
         ctx: &ReplicaContext<'_>,
         log: &mut OwnLog<'_>,
         jobs: VecDeque<Job>,
-        earlier: Option<&Earlier>,
+        earlier: Option<&EarlierReceipts>,
         is_upkeep_due: bool,
         answers: &mut Answers<'_>,
     ) -> (Option<Proof>, SortedJobs) {

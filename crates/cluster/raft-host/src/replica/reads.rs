@@ -15,7 +15,7 @@ use slipring_requests::{Pipeline, check_epoch};
 use super::job_runner::JobRunner;
 use super::leader::Leader;
 use super::own_log::OwnLog;
-use super::receipts::Earlier;
+use super::receipts::EarlierReceipts;
 use super::run_job::{JobBatch, SortedJobs};
 use super::{Replica, ReplicaContext};
 use crate::job::{Answers, Job, Task};
@@ -66,7 +66,7 @@ impl Leader {
         ctx: &ReplicaContext<'_>,
         log: &mut OwnLog<'_>,
         jobs: VecDeque<Job>,
-        earlier: Option<&Earlier>,
+        earlier: Option<&EarlierReceipts>,
         answers: &mut Answers<'_>,
     ) -> (Option<Proof>, SortedJobs) {
         let began = ctx.local.now();
@@ -90,7 +90,7 @@ impl Leader {
         ctx: &ReplicaContext<'_>,
         log: &OwnLog<'_>,
         jobs: VecDeque<Job>,
-        earlier: Option<&Earlier>,
+        earlier: Option<&EarlierReceipts>,
         began: Moment,
         run: impl for<'b> FnOnce(&JobRunner<'b>, &mut Proposal<'b>, &mut JobBatch<'_>) -> R,
     ) -> R {

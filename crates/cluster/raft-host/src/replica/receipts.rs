@@ -20,7 +20,7 @@ const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The receipts in the last entries of earlier terms.
 #[derive(Default)]
-pub(super) struct Earlier {
+pub(super) struct EarlierReceipts {
     responses: BTreeMap<JobId, Option<Bytes>>,
     /// The term and the index of the last entry that was not read.
     unread: (u64, u64),
@@ -33,13 +33,17 @@ pub(super) fn add(receipts: &mut NewReceipts, id: JobId, response: Option<&[u8]>
 impl Replica {
     /// Reads the entries that may contain earlier attempts of these jobs. Returns `None` if no job had an earlier attempt.
     #[inline]
-    pub(super) fn earlier(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> Option<Earlier> {
+    pub(super) fn earlier(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        jobs: &VecDeque<Job>,
+    ) -> Option<EarlierReceipts> {
         jobs.iter().any(|job| job.doubt.is_some()).then(|| self.search_receipts(ctx, jobs))
     }
 
     #[cold]
-    fn search_receipts(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> Earlier {
-        let (mut earlier, first) = (Earlier::default(), self.raft.leads_since().unwrap_or(0));
+    fn search_receipts(&mut self, ctx: &ReplicaContext<'_>, jobs: &VecDeque<Job>) -> EarlierReceipts {
+        let (mut earlier, first) = (EarlierReceipts::default(), self.raft.leads_since().unwrap_or(0));
         let doubts = || jobs.iter().filter_map(|job| job.doubt);
         let Some((term, after)) =
             doubts().map(|doubt| doubt.term).min().zip(doubts().map(|doubt| doubt.after).min())
@@ -61,7 +65,7 @@ impl Replica {
     }
 }
 
-impl Earlier {
+impl EarlierReceipts {
     /// The response of an earlier attempt of a job, or `None` if no attempt has had an effect.
     ///
     /// # Errors

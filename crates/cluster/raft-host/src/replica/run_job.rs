@@ -15,7 +15,7 @@ use super::admin_tasks::{check_not_restoring, is_restoring};
 use super::job_runner::JobRunner;
 use super::ledger::Ledger;
 use super::long_run::{self, run_apart, run_long};
-use super::participant::Stepped;
+use super::participant::StepOutcome;
 use super::receipts;
 use super::{ReplicaContext, lock_waits};
 use crate::job::{Answers, Job, PeerJob, Task, unknown};
@@ -189,10 +189,10 @@ impl JobRunner<'_> {
             }
             Task::Step { step, answer, .. } => {
                 let stepped = self.run_step(ctx, step, proposal, batch.ledger, batch.time_ms);
-                let is_provisional = matches!(stepped, Ok(Stepped::Provisional(_)));
+                let is_provisional = matches!(stepped, Ok(StepOutcome::Provisional(_)));
                 let progress = stepped.map(|stepped| match stepped {
-                    Stepped::Later => Progress::Later,
-                    Stepped::Provisional(given) | Stepped::Confirmed(given) => {
+                    StepOutcome::Later => Progress::Later,
+                    StepOutcome::Provisional(given) | StepOutcome::Confirmed(given) => {
                         *answer = Some(Box::new(given));
                         Progress::Done
                     }

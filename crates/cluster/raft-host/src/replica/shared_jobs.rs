@@ -11,7 +11,7 @@ use slipring_requests::{Item, Pipeline, SharedTransaction};
 use super::ReplicaContext;
 use super::admin_tasks::is_restoring;
 use super::job_runner::JobRunner;
-use super::long_run::check_moment;
+use super::long_run::check_first_attempt;
 use super::run_job::{JobBatch, end_response, site};
 use crate::job::{Answers, Job, Task};
 use crate::load::Counted;
@@ -45,8 +45,11 @@ impl JobRunner<'_> {
         let began = ctx.local.now();
         let revision = proposal.revision();
         let first = batch.sorted.done.len();
-        let is_kept =
-            SharedTransaction::run(site(ctx), proposal, &|| check_moment(ctx.local, began), |shared| {
+        let is_kept = SharedTransaction::run(
+            site(ctx),
+            proposal,
+            &|| check_first_attempt(ctx.local, began),
+            |shared| {
                 let mut next_reading = STEPS_PER_READING;
                 while batch.sorted.done.len() - first < JOBS_MAX
                     && let Some(job) = batch.sorted.waiting.pop_front_if(may_join)
@@ -64,7 +67,8 @@ impl JobRunner<'_> {
                         }
                     }
                 }
-            });
+            },
+        );
         proposal.take_used_keyspace();
         batch.check_time(ctx);
         if !is_kept {

@@ -1,4 +1,4 @@
-//! Elections. A pre-vote, called a *trial* here, comes first, so only a replica that would win raises the term.
+//! Elections. A pre-vote comes first, so only a replica that would win raises the term.
 //!
 //! Source: Ongaro (2014), 3.4 and 9.6.
 
@@ -13,7 +13,7 @@ use crate::voters::Member;
 /// The answers that a candidate has collected.
 pub(super) struct Candidacy {
     /// The replicas that have granted the current pre-vote. `None` outside of a pre-vote.
-    trial_votes: Option<Vec<Member>>,
+    pre_votes: Option<Vec<Member>>,
     /// The replicas that have voted for the candidate, if it stands in this term. Late votes still count during its next pre-vote.
     votes: Option<Vec<Member>>,
 }
@@ -37,7 +37,7 @@ impl Raft {
                 following.leader.filter(|_| following.silent_ticks < self.timing.election_ticks() - 1);
         }
         if self.timer == 0 && self.may_campaign() && !self.is_storing_vote() {
-            self.begin_trial(effects);
+            self.begin_pre_vote(effects);
         }
     }
 
@@ -78,20 +78,20 @@ impl Raft {
         self.is_voter() && !self.is_in_doubt() && !self.is_bound_by_promise()
     }
 
-    fn begin_trial(&mut self, effects: &mut Vec<Effect>) {
+    fn begin_pre_vote(&mut self, effects: &mut Vec<Effect>) {
         self.timer = self.draw(2, 4) + self.reluctance();
         let votes = match &mut self.role {
             Role::Candidate(candidacy) if !planted("FixedElectionTimeout") => candidacy.votes.take(),
             _ => None,
         };
-        self.role = Role::Candidate(Candidacy { trial_votes: Some(Vec::new()), votes });
+        self.role = Role::Candidate(Candidacy { pre_votes: Some(Vec::new()), votes });
         self.ask_for_votes(true, effects);
     }
 
     pub(super) fn campaign(&mut self, effects: &mut Vec<Effect>) {
         self.set_vote(Vote { term: self.next_term(), candidate: Some(self.me) }, effects);
         self.timer = self.patience();
-        self.role = Role::Candidate(Candidacy { trial_votes: None, votes: Some(Vec::new()) });
+        self.role = Role::Candidate(Candidacy { pre_votes: None, votes: Some(Vec::new()) });
         self.ask_for_votes(false, effects);
     }
 
@@ -115,9 +115,9 @@ impl Raft {
         second.max(self.vote.term + 1)
     }
 
-    fn ask_for_votes(&self, is_trial: bool, effects: &mut Vec<Effect>) {
+    fn ask_for_votes(&self, is_pre_vote: bool, effects: &mut Vec<Effect>) {
         for member in self.log.voters().members.iter().filter(|member| member.node != self.me.node) {
-            self.send(member.node, Message::Vote { last: self.log.last(), is_trial }, effects);
+            self.send(member.node, Message::Vote { last: self.log.last(), is_pre_vote }, effects);
         }
     }
 
@@ -125,15 +125,15 @@ impl Raft {
         &mut self,
         candidate: Member,
         last: EntryId,
-        is_trial: bool,
+        is_pre_vote: bool,
         effects: &mut Vec<Effect>,
     ) {
-        let is_free = match is_trial {
+        let is_free = match is_pre_vote {
             true => self.leader().is_none_or(|leader| leader == candidate.node) && !self.is_storing_vote(),
             false => self.vote.candidate.is_none_or(|chosen| chosen == candidate) && self.leader().is_none(),
         };
         let is_granted = is_free && last >= self.vote_floor() && !self.is_bound_by_promise();
-        if is_granted && !is_trial {
+        if is_granted && !is_pre_vote {
             if self.vote.candidate.is_none() {
                 self.set_vote(Vote { candidate: Some(candidate), ..self.vote }, effects);
             }
@@ -145,18 +145,18 @@ impl Raft {
         let is_better = (last, candidate) > (self.log.last(), self.me);
         if is_granted
             && is_better
-            && matches!(self.role, Role::Candidate(Candidacy { trial_votes: Some(_), .. }))
+            && matches!(self.role, Role::Candidate(Candidacy { pre_votes: Some(_), .. }))
         {
             self.step_down();
             // An immediate second pre-vote would count the late answers to this one.
             self.timer = self.timer.max(self.timing.election_ticks() / 2 + self.timing.commit_ticks());
         }
-        self.send(candidate.node, Message::Voted { is_granted, is_trial }, effects);
+        self.send(candidate.node, Message::Voted { is_granted, is_pre_vote }, effects);
     }
 
-    pub(super) fn voted(&mut self, voter: Member, is_granted: bool, was_trial: bool) {
+    pub(super) fn voted(&mut self, voter: Member, is_granted: bool, was_pre_vote: bool) {
         let Role::Candidate(candidacy) = &mut self.role else { return };
-        let votes = if was_trial { &mut candidacy.trial_votes } else { &mut candidacy.votes };
+        let votes = if was_pre_vote { &mut candidacy.pre_votes } else { &mut candidacy.votes };
         if let Some(votes) = votes
             && is_granted
             && !votes.contains(&voter)
@@ -174,7 +174,7 @@ impl Raft {
             if self.synced.vote == Some(self.vote) {
                 self.begin_to_lead(effects);
             }
-        } else if candidacy.trial_votes.as_ref().is_some_and(is_quorum) {
+        } else if candidacy.pre_votes.as_ref().is_some_and(is_quorum) {
             self.campaign(effects);
         }
     }

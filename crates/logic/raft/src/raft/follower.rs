@@ -102,7 +102,7 @@ impl Raft {
             self.send(leader, Message::Appended { is_accepted, index, synced, round, health }, effects);
         }
         if let Some(candidate) = candidate {
-            self.send(candidate, Message::Voted { is_granted: true, is_trial: false }, effects);
+            self.send(candidate, Message::Voted { is_granted: true, is_pre_vote: false }, effects);
         }
     }
 

@@ -161,7 +161,7 @@ fn damage_to_the_last_sync_takes_no_vote() {
         group.cut.insert(1);
         let planted = bug.map(Bug::plant);
         let term = group.raft(1).vote().term + 1;
-        let message = Message::Vote { last: group.raft(1).log().last(), is_trial: false };
+        let message = Message::Vote { last: group.raft(1).log().last(), is_pre_vote: false };
         group.input(1, Input::Received(node(2), Envelope { term, generation: 0, message }));
         group.run(1);
         drop(planted);

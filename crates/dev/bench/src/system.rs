@@ -32,6 +32,8 @@ use crate::setup::Setup;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Peer {
     Valkey,
+    /// Valkey, whose clients wait for one replica after each pipeline of writes.
+    ValkeyWait,
     Redis,
     Kvrocks,
     Memcached,
@@ -71,7 +73,7 @@ pub(crate) struct Server {
 
 impl Peer {
     pub(crate) fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        self.to_possible_value().expect("no peer is hidden").get_name().to_owned()
     }
 
     /// Installs the program if it is missing.
@@ -79,7 +81,7 @@ impl Peer {
         let name = self.name();
         let in_tools = |()| format!("{}/target/tools/{name}/bin/{name}", root().display());
         let program = match self {
-            Self::Valkey => tools::VALKEY.install(),
+            Self::Valkey | Self::ValkeyWait => tools::VALKEY.install(),
             Self::Redis => tools::REDIS.install(),
             Self::Kvrocks => tools::KVROCKS.install(),
             Self::Memcached => tools::MEMCACHED.install(),
@@ -132,7 +134,7 @@ impl Server {
     fn launch(&mut self) -> Result<()> {
         match self.system.peer {
             None => slipring::start(self),
-            Some(Peer::Valkey | Peer::Redis) => redis::start(self),
+            Some(Peer::Valkey | Peer::ValkeyWait | Peer::Redis) => redis::start(self),
             Some(Peer::Kvrocks) => redis::start_kvrocks(self),
             Some(Peer::Memcached) => start_memcached(self),
             Some(Peer::Etcd) => etcd::start(self),

@@ -37,6 +37,7 @@ const LEASED_3: Setup = Setup::new(Storage::LeasedStrong, 3).through(Access::Lea
 
 const VALKEY_OR_REDIS: &[Peer] = &[Peer::Valkey, Peer::Redis];
 const ON_DISK: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Kvrocks];
+const REPLICATED: &[Peer] = &[Peer::Valkey, Peer::ValkeyWait, Peer::Redis];
 const IN_MEMORY: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Memcached];
 
 const MILLION: u32 = 1_000_000;
@@ -62,7 +63,7 @@ const EVAL: Operation = Write(
 /// Loads of single commands.
 fn loads(table: &mut Table) {
     for group in
-        [Group::new("strong", STRONG).peers(ON_DISK), Group::new("strong3", STRONG_3).peers(VALKEY_OR_REDIS)]
+        [Group::new("strong", STRONG).peers(ON_DISK), Group::new("strong3", STRONG_3).peers(REPLICATED)]
     {
         table.load(group, SET, SET, &[SINGLE, CONCURRENT, PIPELINED]);
         table.load(group, SET, GET, &[CONCURRENT]);

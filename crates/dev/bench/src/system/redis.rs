@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::{Server, free_ports, wait_until_listening};
+use super::{Peer, Server, free_ports, wait_until_listening};
 use crate::client::Client;
 use crate::load::{Endpoint, SLOTS};
 use crate::processes::{retry, wait_until};
@@ -67,7 +67,8 @@ pub(super) fn start(server: &mut Server) -> Result<()> {
         client.ask(&["SET", "first", "1"])?;
         wait_until(|| Ok(client.text(&["WAIT", &replicas, "1000"])? == replicas))?;
     }
-    let protocol = Protocol::Redis { database: 0, replicas: u8::from(access == Access::AllNodes) };
+    let waits = access == Access::AllNodes || server.system.peer == Some(Peer::ValkeyWait);
+    let protocol = Protocol::Redis { database: 0, replicas: u8::from(waits) };
     server.endpoint = Endpoint::local(protocol, &[primary]);
     Ok(())
 }

@@ -50,7 +50,7 @@ const CALLGRIND: [&str; 17] = [
     "--toggle-collect=<openraft::core::raft_core::RaftCore*>::main::{closure#0}",
     "--toggle-collect=*HeldPartitions>::leftovers",
     "--toggle-collect=*ShardState>::brief_page",
-    "--toggle-collect=*pages::sum_of",
+    "--toggle-collect=*pages::checksum_of",
     "--collect-atstart=yes",
 ];
 

@@ -2,15 +2,15 @@
 //!
 //! A row that is not marked as long takes under a minute with one binary and its first peer.
 
+mod row;
 mod shards;
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::figures::Figures;
 use crate::load::CONNECTIONS;
-use crate::measure::{CONCURRENT, PIPELINED, SINGLE, Shape, fill, timed_load};
+use crate::measure::{CONCURRENT, PIPELINED, SINGLE, Shape};
 use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
@@ -20,9 +20,11 @@ use crate::scenarios::{
     hit_rates, idle, instructions, lag, large_keys, moving, plain, purge, queues, repair, rewind, sweep,
     transfer, zones,
 };
-use crate::setup::{Access, Setup, Size, Storage, Variant};
+use crate::setup::{Access, Setup, Storage, Variant};
 use crate::system::{Peer, Server};
 use crate::template::VALUE_BYTES;
+pub(crate) use row::Row;
+use row::{Group, Table, load_name};
 
 const CACHE: Setup = Setup::new(Storage::Cache, 1);
 const SMALL_CACHE: Setup = Setup::new(Storage::SmallCache, 1);
@@ -522,19 +524,6 @@ fn federation(nodes_each: usize) -> Setup {
     Setup::new(Storage::Quorum, nodes_each).with(Variant::Federation)
 }
 
-pub(crate) struct Row {
-    pub(crate) name: String,
-    pub(crate) about: &'static str,
-    pub(crate) setup: Setup,
-    /// The peers that can run the row. The first is the default.
-    pub(crate) peers: &'static [Peer],
-    pub(crate) size: Size,
-    pub(crate) rounds: u16,
-    pub(crate) is_long: bool,
-    /// One turn on a system that has just started.
-    pub(crate) work: Box<dyn Fn(&mut Server, Size) -> Result<Figures>>,
-}
-
 /// All rows, with those of a group side by side.
 pub(crate) fn rows() -> Vec<Row> {
     let mut table = Table(Vec::new());
@@ -559,92 +548,6 @@ pub(crate) fn select(names: &[impl AsRef<str>]) -> Result<Vec<Row>> {
     }
     rows.retain(|row| names.iter().any(|name| row.is_selected_by(name.as_ref())));
     Ok(rows)
-}
-
-impl Row {
-    fn is_selected_by(&self, name: &str) -> bool {
-        let Some(rest) = self.name.strip_prefix(name) else { return false };
-        rest.is_empty() || rest.starts_with('/') || (name.contains('/') && rest.starts_with('-'))
-    }
-}
-
-struct Table(Vec<Row>);
-
-impl Table {
-    fn add(
-        &mut self,
-        group: Group,
-        name: &str,
-        about: &'static str,
-        work: impl Fn(&mut Server, Size) -> Result<Figures> + 'static,
-    ) {
-        let Group { setup, peers, size, rounds, is_long, .. } = group;
-        let name = format!("{}/{name}", group.name);
-        self.0.push(Row { name, about, setup, peers, size, rounds, is_long, work: Box::new(work) });
-    }
-
-    /// Adds a row for each shape. It runs `prefill` once for each key, and then measures `operation` on random keys.
-    fn load(&mut self, group: Group, prefill: Operation, operation: Operation, shapes: &[Shape]) {
-        for &shape in shapes {
-            self.add(group, &load_name(operation.name(), shape), operation.command(), move |server, size| {
-                fill(server, prefill, CONNECTIONS, size.keys)?;
-                timed_load(server, operation, shape, size)
-            });
-        }
-    }
-}
-
-fn load_name(command: &str, shape: Shape) -> String {
-    format!("{}-{}x{}", command.to_lowercase(), shape.connections, shape.pipeline)
-}
-
-/// What the rows of a group share.
-#[derive(Clone, Copy)]
-struct Group {
-    name: &'static str,
-    setup: Setup,
-    peers: &'static [Peer],
-    size: Size,
-    rounds: u16,
-    is_long: bool,
-}
-
-impl Group {
-    fn new(name: &'static str, setup: Setup) -> Self {
-        // A cluster takes some seconds of each turn to form.
-        let rounds = if setup.nodes == 1 { 3 } else { 2 };
-        let size = Size { keys: 100_000, time: Duration::from_secs(5) };
-        Self { name, setup, peers: &[], size, rounds, is_long: false }
-    }
-
-    fn on(self, setup: Setup) -> Self {
-        Self { setup, ..self }
-    }
-
-    fn peers(self, peers: &'static [Peer]) -> Self {
-        Self { peers, ..self }
-    }
-
-    fn keys(self, keys: u32) -> Self {
-        Self { size: Size { keys, ..self.size }, ..self }
-    }
-
-    fn seconds(self, seconds: u64) -> Self {
-        self.time(Duration::from_secs(seconds))
-    }
-
-    fn time(self, time: Duration) -> Self {
-        Self { size: Size { time, ..self.size }, ..self }
-    }
-
-    fn rounds(self, rounds: u16) -> Self {
-        Self { rounds, ..self }
-    }
-
-    /// Long rows have one round with loads of 10 s.
-    fn long(self) -> Self {
-        Self { is_long: true, ..self.seconds(10).rounds(1) }
-    }
 }
 
 #[cfg(test)]

@@ -142,8 +142,13 @@ tokio = {{ version = "1", features = ["macros", "rt-multi-thread", "time"] }}
     std::fs::copy(program.join("target/cargo-timings/cargo-timing.html"), timings)?;
 
     let binary = program.join("target").join(profile.replace("dev", "debug")).join("program");
-    run_in(program, &binary.to_string_lossy(), &[], &[])?;
-    let idle_mib = resident_mib(&std::fs::read_to_string(program.join("status"))?)?;
+    let mut idle_mib = 0.0_f64;
+    // The first run after the link maps fewer pages of the binary than all later ones, which users get.
+    for _ in 0..2 {
+        let folder = tempfile::tempdir()?;
+        run_in(folder.path(), &binary.to_string_lossy(), &[], &[])?;
+        idle_mib = idle_mib.max(resident_mib(&std::fs::read_to_string(folder.path().join("status"))?)?);
+    }
     Ok(Cost { crates: packages.len() - 1, cpu_s, idle_mib })
 }
 

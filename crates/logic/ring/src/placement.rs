@@ -404,3 +404,6 @@ fn choose_primaries(
     };
     choices.iter().map(chosen).collect()
 }
+
+#[cfg(test)]
+mod tests;

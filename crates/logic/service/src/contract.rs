@@ -107,7 +107,7 @@ pub trait Service: Send + Sync + 'static {
     const NEEDS: Consistency = Consistency::Eventual;
 
     /// The bucket for clients that name none. The first request for it, through any gateway, creates it with three
-    /// copies on disk. It is strong if the service needs that.
+    /// copies on disk. It is strong, unless [`Self::NEEDS`] is [`Consistency::Quorum`].
     ///
     /// Redis clients use it while they have selected a bucket of another service.
     const BUCKET: Option<&'static str> = None;

@@ -75,7 +75,7 @@ pub struct Clients {
     pub memory: ClientMemory,
     /// The budget of the node, of which `memory` is a pool.
     pub budget: MemoryBudget,
-    /// The number of executed transactions. They are not isolated from other clients.
+    /// The number of executed transactions.
     pub transactions: AtomicU64,
 }
 
@@ -126,7 +126,7 @@ impl ClientMetrics {
         let help = "Times that a client found no memory because clients had too many bytes in flight";
         registry.register("clients_memory_refused", help, refused.clone());
         let transactions = Counter::default();
-        let help = "Transactions of Redis clients that ran, in order and not isolated from other clients";
+        let help = "Transactions of Redis clients that ran";
         registry.register("redis_transactions", help, transactions.clone());
         Self {
             bytes,

@@ -64,7 +64,7 @@ impl<'n> Internals<'n> {
         &self.node.running.local.traces
     }
 
-    /// Counts a transaction that a gateway runs as commands in order, without isolation from others.
+    /// Counts a transaction of a Redis client.
     pub fn count_transaction(self) {
         self.node.running.requests.clients.transactions.fetch_add(1, Ordering::Relaxed);
     }

@@ -168,16 +168,16 @@ pub(crate) fn move_and_refill(server: &mut Server, size: Size) -> Result<Figures
     add_time("move", began);
 
     // The drained node must have removed its former replica, or that work would count as part of the refill.
-    server.command(&["restore", &drained])?;
-    wait_until_settled(&server.nodes)?;
     wait_until_over(|| server.processes.are_idle())?;
     let lost = server.nodes.pop().context("a node has joined")?;
+    ensure!(metric([&lost], "slipring_shard_replicas ")? > 0.0, "the new node has no replica to lose");
     server.processes.stop_last()?;
-    retry(|| server.command(&["remove", "--lost", &lost.peer]))?;
+    retry(|| server.command(&["replace", &lost.peer, "--by", &drained]))?;
     let began = Instant::now();
     wait_until_over(|| {
         Ok(is_settled(&server.nodes)? && has_all_voters(server.first_node()?, "default", 1, 3)?)
     })?;
     add_time("refill", began);
+    ensure!(nodes_with_data(server)? == 3, "the replica is not refilled");
     Ok(figures)
 }

@@ -130,7 +130,8 @@ def test_restored_auction_closes_unless_it_is_a_copy_under_another_name(start, t
     assert original.results()["sent"] == 0, "the backup must contain the alarm"
     original.command("backup", "restore", place, "--bucket", "auctions", "--as", "copy")
     other.members()
-    other.command("backup", "restore", place, "--bucket", "auctions")
+    # The program creates the bucket of its queue at the start, so that bucket may have the saved database number.
+    other.command("backup", "restore", place, "--bucket", "auctions", "--renumber")
     for copy in (original, other):
         wait_until("the auction has closed", lambda copy=copy: copy.results()["sent"] == 1)
 

@@ -65,6 +65,9 @@ class Copy:
     def command(self, *arguments):
         slipring(*arguments, "--node", f"127.0.0.1:{self.http}")
 
+    def buckets(self):
+        return [bucket["name"] for bucket in self.ask("/v1/cluster")["buckets"]]
+
     def members(self):
         return len(self.ask("/v1/cluster")["nodes"])
 
@@ -125,13 +128,14 @@ def test_each_auction_closes_once_while_a_copy_is_killed_and_three_join(start):
 def test_restored_auction_closes_unless_it_is_a_copy_under_another_name(start, tmp_path):
     original, other = start(), start()
     place = str(tmp_path / "backups")
+    # Buckets get their database numbers at their first use, and a restore refuses to take the number of another bucket.
+    for copy in (original, other):
+        wait_until("the queue has its bucket", lambda copy=copy: "queues" in copy.buckets())
     original.call("saved", {"write": {"Open": 15}})
     original.command("backup", "create", place)
     assert original.results()["sent"] == 0, "the backup must contain the alarm"
     original.command("backup", "restore", place, "--bucket", "auctions", "--as", "copy")
-    other.members()
-    # The program creates the bucket of its queue at the start, so that bucket may have the saved database number.
-    other.command("backup", "restore", place, "--bucket", "auctions", "--renumber")
+    other.command("backup", "restore", place, "--bucket", "auctions")
     for copy in (original, other):
         wait_until("the auction has closed", lambda copy=copy: copy.results()["sent"] == 1)
 
